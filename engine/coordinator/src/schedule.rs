@@ -109,7 +109,10 @@ impl Schedules {
         for _ in 0..STEPS_PER_POLL_MAX {
             let Some(&(_, log)) = self.timers.first().filter(|(at, _)| *at <= cx.now.monotonic) else { break };
             self.advance(cx, log);
-            if self.shared.stats.scanned_bytes >= scanned_max {
+
+            // A heavy batch counts as scanned only after its last slice.
+            let is_slicing = matches!(self.partitions.get(&log), Some((_, State::Loaded(it))) if it.has_open_batch());
+            if is_slicing || self.shared.stats.scanned_bytes >= scanned_max {
                 break;
             }
         }

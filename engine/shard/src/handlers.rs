@@ -27,6 +27,7 @@ mod proposals;
 mod request;
 mod response;
 mod services;
+pub(crate) mod size_limit;
 mod subrequest;
 pub(crate) mod write_permit;
 
@@ -157,6 +158,7 @@ pub(crate) use request::{Attempt, Request, RequestContext, RequestError};
 use response::Frame;
 pub(crate) use response::ReplyTo;
 pub(crate) use services::{Env, Identity, Services};
+use size_limit::Contents;
 use subrequest::{PerPartition, PerShard, ShardResults};
 
 use crate::context::Context;
@@ -209,6 +211,8 @@ pub(crate) struct ApiSpec {
     handler: Handler,
     access: Access,
     pub(crate) routing: Routing,
+    /// Selects the limit on the size of a request.
+    pub(crate) contents: Contents,
     /// The request waits while unsent responses exceed the hard memory limit, or the iteration has built enough
     /// such responses.
     pub(crate) has_large_response: bool,
@@ -226,6 +230,7 @@ impl ApiSpec {
             handler,
             access,
             routing: Routing::Origin,
+            contents: Contents::Partitions,
             has_large_response: false,
             is_pipelined: false,
             appends_records: false,
@@ -268,37 +273,45 @@ handlers! {
     UnregisterController => cluster::quorum_changes::unregister_controller [cluster Alter],
         routing: Routing::MetadataShard;
     UpdateFeatures => cluster::update_features [cluster Alter], routing: Routing::MetadataShard;
-    AlterClientQuotas => configs::alter_client_quotas [cluster AlterConfigs], routing: Routing::MetadataShard;
+    AlterClientQuotas => configs::alter_client_quotas [cluster AlterConfigs], routing: Routing::MetadataShard,
+        contents: Contents::Bulk;
     AlterConfigs => configs::alter_configs
         [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster, Read Topic, Write Topic, Alter Cluster],
-        routing: Routing::MetadataShard;
+        routing: Routing::MetadataShard, contents: Contents::Bulk;
     DescribeClientQuotas => configs::describe_client_quotas [cluster DescribeConfigs], has_large_response: true;
     DescribeConfigs => configs::describe_configs
-        [DescribeConfigs Topic, DescribeConfigs Group, DescribeConfigs Cluster], has_large_response: true;
+        [DescribeConfigs Topic, DescribeConfigs Group, DescribeConfigs Cluster], has_large_response: true,
+        contents: Contents::Bulk;
     IncrementalAlterConfigs => configs::incremental_alter_configs
         [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster, Read Topic, Write Topic, Alter Cluster],
-        routing: Routing::MetadataShard;
+        routing: Routing::MetadataShard, contents: Contents::Bulk;
     ListConfigResources => configs::list_config_resources [cluster DescribeConfigs], has_large_response: true;
-    ConsumerGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true;
+    ConsumerGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true,
+        contents: Contents::Bulk;
     ConsumerGroupHeartbeat => groups::group_heartbeat::consumer [Read Group, Describe Topic];
-    DeleteGroups => groups::delete_groups [Delete Group];
-    DescribeGroups => groups::describe_groups [Describe Group], has_large_response: true;
-    FindCoordinator => groups::find_coordinator [Describe Group, Describe TransactionalId, ClusterAction Cluster];
+    DeleteGroups => groups::delete_groups [Delete Group], contents: Contents::Bulk;
+    DescribeGroups => groups::describe_groups [Describe Group], has_large_response: true, contents: Contents::Bulk;
+    FindCoordinator => groups::find_coordinator [Describe Group, Describe TransactionalId, ClusterAction Cluster],
+        contents: Contents::Bulk;
     Heartbeat => groups::heartbeat [Read Group];
-    JoinGroup => groups::join_group [Read Group], awaits_rebalance: true;
+    JoinGroup => groups::join_group [Read Group], awaits_rebalance: true, contents: Contents::Payload;
     LeaveGroup => groups::leave_group [Read Group];
     ListGroups => groups::list_groups [Describe Cluster, Describe Group], has_large_response: true;
-    OffsetCommit => groups::offset_commit [Read Group, Read Topic], is_pipelined: true;
+    OffsetCommit => groups::offset_commit [Read Group, Read Topic], is_pipelined: true, contents: Contents::Offsets;
     OffsetDelete => groups::offset_delete [Delete Group, Read Topic];
-    OffsetFetch => groups::offset_fetch [Describe Group, Describe Topic], has_large_response: true;
-    ShareGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true;
+    OffsetFetch => groups::offset_fetch [Describe Group, Describe Topic], has_large_response: true,
+        contents: Contents::Bulk;
+    ShareGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true,
+        contents: Contents::Bulk;
     ShareGroupHeartbeat => groups::group_heartbeat::share [Read Group, Describe Topic];
-    StreamsGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true;
+    StreamsGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true,
+        contents: Contents::Bulk;
     StreamsGroupHeartbeat => groups::streams_group_heartbeat
         [Read Group, Describe Topic, Create Cluster, Create Topic, Read Topic, Write Topic, Alter Cluster];
     StreamsGroupTopologyDescriptionUpdate => groups::streams_group_topology_description_update [Read Group];
-    SyncGroup => groups::sync_group [Read Group], awaits_rebalance: true;
-    TxnOffsetCommit => groups::txn_offset_commit [Write TransactionalId, Read Group, Read Topic];
+    SyncGroup => groups::sync_group [Read Group], awaits_rebalance: true, contents: Contents::Payload;
+    TxnOffsetCommit => groups::txn_offset_commit [Write TransactionalId, Read Group, Read Topic],
+        contents: Contents::Offsets;
     DeleteRecords => records::delete_records [Delete Topic];
     DescribeProducers => records::describe_producers [Read Topic], has_large_response: true;
     Fetch => records::fetch [Read Topic, ClusterAction Cluster];
@@ -308,12 +321,12 @@ handlers! {
     Produce => records::produce [Write Topic, Write TransactionalId, ClusterAction Cluster],
         is_pipelined: true, appends_records: true;
     AlterUserScramCredentials => security::alter_user_scram_credentials [cluster Alter],
-        routing: Routing::MetadataShard;
-    CreateAcls => security::create_acls [cluster Alter], routing: Routing::MetadataShard;
-    DeleteAcls => security::delete_acls [cluster Alter], routing: Routing::MetadataShard;
+        routing: Routing::MetadataShard, contents: Contents::Bulk;
+    CreateAcls => security::create_acls [cluster Alter], routing: Routing::MetadataShard, contents: Contents::Bulk;
+    DeleteAcls => security::delete_acls [cluster Alter], routing: Routing::MetadataShard, contents: Contents::Bulk;
     DescribeAcls => security::describe_acls [cluster Describe], has_large_response: true;
     DescribeUserScramCredentials => security::describe_user_scram_credentials [cluster Describe],
-        has_large_response: true;
+        has_large_response: true, contents: Contents::Bulk;
     CreateDelegationToken => security::delegation_tokens [CreateTokens User], routing: Routing::MetadataShard;
     DescribeDelegationToken => security::delegation_tokens::describe [Describe DelegationToken, DescribeTokens User],
         has_large_response: true;
@@ -324,21 +337,23 @@ handlers! {
     AlterShareGroupOffsets => share::change_offsets::alter [Read Group, Read Topic];
     DeleteShareGroupOffsets => share::change_offsets::delete [Delete Group, Read Topic];
     DeleteShareGroupState => share::state::delete [ClusterAction Cluster];
-    DescribeShareGroupOffsets => share::describe_offsets [Describe Group, Describe Topic], has_large_response: true;
+    DescribeShareGroupOffsets => share::describe_offsets [Describe Group, Describe Topic], has_large_response: true,
+        contents: Contents::Bulk;
     InitializeShareGroupState => share::state::initialize [ClusterAction Cluster];
     ReadShareGroupState => share::state::read [ClusterAction Cluster], has_large_response: true;
     ReadShareGroupStateSummary => share::state::summary [ClusterAction Cluster];
-    ShareAcknowledge => share::fetch::acknowledge [Read Group, Read Topic];
-    ShareFetch => share::fetch [Read Group, Read Topic];
-    WriteShareGroupState => share::state::write [ClusterAction Cluster];
+    ShareAcknowledge => share::fetch::acknowledge [Read Group, Read Topic], contents: Contents::Payload;
+    ShareFetch => share::fetch [Read Group, Read Topic], contents: Contents::Payload;
+    WriteShareGroupState => share::state::write [ClusterAction Cluster], contents: Contents::Bulk;
     GetTelemetrySubscriptions => telemetry::get_telemetry_subscriptions [public];
-    PushTelemetry => telemetry::push_telemetry [public];
+    PushTelemetry => telemetry::push_telemetry [public], contents: Contents::Payload;
     AlterPartitionReassignments => topics::alter_partition_reassignments [cluster Alter],
-        routing: Routing::MetadataShard;
-    CreatePartitions => topics::create_partitions [Alter Topic], routing: Routing::MetadataShard;
+        routing: Routing::MetadataShard, contents: Contents::Bulk;
+    CreatePartitions => topics::create_partitions [Alter Topic], routing: Routing::MetadataShard,
+        contents: Contents::Bulk;
     CreateTopics => topics::create_topics
         [Create Cluster, Create Topic, DescribeConfigs Topic, Read Topic, Write Topic, Alter Cluster],
-        routing: Routing::MetadataShard;
+        routing: Routing::MetadataShard, contents: Contents::Bulk;
     DeleteTopics => topics::delete_topics [Delete Cluster, Delete Topic, Describe Topic],
         routing: Routing::MetadataShard;
     DescribeTopicPartitions => topics::describe_topic_partitions [Describe Topic];
@@ -349,10 +364,11 @@ handlers! {
     AddPartitionsToTxn => transactions::add_partitions_to_txn
         [Write TransactionalId, Write Topic, ClusterAction Cluster];
     DescribeTransactions => transactions::describe_transactions [Describe TransactionalId, Describe Topic],
-        has_large_response: true;
+        has_large_response: true, contents: Contents::Bulk;
     EndTxn => transactions::end_txn [Write TransactionalId];
     ListTransactions => transactions::list_transactions [Describe TransactionalId], has_large_response: true;
-    WriteTxnMarkers => transactions::write_txn_markers [Alter Cluster, ClusterAction Cluster];
+    WriteTxnMarkers => transactions::write_txn_markers [Alter Cluster, ClusterAction Cluster],
+        contents: Contents::Bulk;
 }
 
 delayed_operations! {

@@ -65,6 +65,7 @@ use crate::handlers::delayed::{
 };
 use crate::handlers::messages::{MovedConnection, ShardRequest, ShardResponse};
 use crate::handlers::records::fetch::sub_fetch;
+use crate::handlers::size_limit::SPARE_ENTRIES;
 use crate::handlers::write_permit::WritePermit;
 use crate::handlers::{ApiSpec, Attempt, Delayed, Env, HandlerResult, Request, RequestContext, Routing, SubResponse};
 use crate::purgatory::{Purgatory, ReadWaiter};
@@ -441,6 +442,7 @@ impl KafkaServer {
         self.scheduler.renew_budget();
         env.services.described.reset();
         if self.scheduler.awaits_worker() {
+            self.scheduler.shed_jobs(&env.cx, &mut self.connections);
             self.scheduler.finish_job();
         }
         for _ in 0..limits::REQUESTS_PER_ITERATION_MAX {
@@ -630,17 +632,21 @@ impl KafkaServer {
     fn dispatch(&mut self, env: &mut Env<'_>, request: &Request) {
         // Every metadata write is queued first, because it must wait for a barrier.
         let permit = WritePermit::Deferred;
-        self.invoke(env, request, Attempt { permit, since: env.cx.now.monotonic, has_waited: false });
+        self.invoke(env, request, Attempt { permit, since: env.cx.now.monotonic, has_waited: false, altered: None });
         self.deliver_service_triggers(env);
     }
 
     /// Decodes the header, applies the policy of the handler table, and runs the handler.
     fn invoke(&mut self, env: &mut Env<'_>, request: &Request, attempt: Attempt) {
-        let result = RequestContext::new(&env.cx, request, attempt).and_then(|mut request_cx| {
+        let result = RequestContext::new(&env.cx, request, attempt.clone()).and_then(|mut request_cx| {
             #[cfg(test)]
             self.seen_sessions.push(request_cx.session().clone());
             let api = ApiSpec::of(request_cx.to.api);
             self.record_usage(&mut env.cx, api, &mut request_cx);
+            // Produce takes turns instead. A short frame cannot have too many entries.
+            if !api.appends_records && request.frame.len() > SPARE_ENTRIES {
+                request_cx.limit_size(&env.cx, api.contents)?;
+            }
             if let Some(denied) = api.check_access(&env.cx, &request_cx) {
                 return denied;
             }
@@ -813,7 +819,7 @@ impl KafkaServer {
                 self.scheduler.await_partitioner(connection, original().clone(), produce)
             }
             HandlerResult::AwaitingWorker(produce) => {
-                self.scheduler.await_worker(connection, original().clone(), produce)
+                self.scheduler.await_worker(now, connection, original().clone(), produce)
             }
             HandlerResult::Backpressured(produce) => {
                 let has_had_turn = env.cx.partitions.recompression_budget() == 0 && produce.work.is_none();

@@ -4,6 +4,7 @@ mod cluster;
 mod compaction;
 mod control;
 mod groups;
+mod health;
 mod producer_limit;
 mod schedules;
 mod tiering;

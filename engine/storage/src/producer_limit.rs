@@ -13,26 +13,66 @@
 //!
 //! Eviction starts early because a restart renews every window, and must leave room for new producers. Producers with an
 //! open transaction are never evicted; instead, half of the limit applies to open transactions, by the same rule.
+//!
+//! A user with many topics could still use up a reserve, so what an authenticated user takes from it is [charged](Charges) to that user.
 
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::vec::Vec;
 
 use corelog_base::fair_limit::{self, Ledger};
 use corelog_base::io::{Action, LogLevel, Mark};
 use corelog_base::limits::{PRODUCER_STATE_BYTES, PRODUCER_STATE_LIMIT_MIN, PRODUCER_STATE_MEMORY_DIVISOR};
-use corelog_base::types::{Instant, Micros, Now};
+use corelog_base::types::{Instant, Micros, Now, Principal};
 use corelog_wire::ids::TopicId;
+use corelog_wire::record_batch::Validated;
 
-use crate::LogLimits;
 use crate::log::partition_log::PartitionLog;
 use crate::log::producer_state::{LastWrite, Producer};
 use crate::log_table::LogTable;
+use crate::{AppendError, LogLimits, PartitionId};
 
 /// Minimum interval between warnings.
 const WARNING_INTERVAL: Micros = Micros::from_secs(60);
 
 /// Scans for idle producers per retry window, and per growth by the limit. They visit every producer.
 const SCANS: usize = 32;
+
+/// A user may hold this many times what is left of a reserve. One topic takes up to half, so this leaves room for the user's others.
+const USER_SHARE: usize = 3;
+
+/// The users whose producers were admitted to a reserve.
+#[derive(Debug, Default)]
+struct Charges {
+    by_producer: BTreeMap<(PartitionId, i64), Principal>,
+    by_user: Ledger<Principal>,
+}
+
+impl Charges {
+    /// Charges a producer of a partition to `user`. Returns false if the user holds too much, given the `free` reserve.
+    fn try_charge(&mut self, producer: (PartitionId, i64), user: &Principal, free: usize) -> bool {
+        if self.by_producer.contains_key(&producer) {
+            return true;
+        }
+        if self.by_user.held(user) >= USER_SHARE * free {
+            return false;
+        }
+        self.by_producer.insert(producer, user.clone());
+        self.by_user.resize(user, 0, 1);
+        true
+    }
+
+    /// Releases the charges of the producers that no longer use the reserve.
+    fn retain(&mut self, partitions: &LogTable, is_in_use: impl Fn(&PartitionLog, i64) -> bool) {
+        self.by_producer.retain(|(partition, producer_id), user| {
+            let is_kept = partitions.get(*partition).is_some_and(|log| is_in_use(log, *producer_id));
+            if !is_kept {
+                self.by_user.resize(user, 1, 0);
+            }
+            is_kept
+        });
+    }
+}
 
 /// Counts producers across partitions and evicts the idle ones.
 #[derive(Debug)]
@@ -43,6 +83,8 @@ pub(crate) struct ProducerLimit {
     states: Ledger<TopicId>,
     /// Likewise for open transactions.
     open: usize,
+    charged_states: Charges,
+    charged_open: Charges,
     /// The result of the last scan.
     scanned_count: usize,
     next_scan: Instant,
@@ -58,6 +100,8 @@ impl ProducerLimit {
             retry_window: Micros::from_millis(limits.producer_expiration_min_ms),
             states: Ledger::default(),
             open: 0,
+            charged_states: Charges::default(),
+            charged_open: Charges::default(),
             scanned_count: 0,
             next_scan: Instant::ZERO,
             next_warning: Instant::ZERO,
@@ -85,6 +129,40 @@ impl ProducerLimit {
         let held = self.states.held(&log.topic_id());
         let fits_followers = log.follower_producer_reserve.is_none_or(|reserve| held < reserve as usize);
         fits_followers && fair_limit::room(self.limit, self.states.total(), held) > 0
+    }
+
+    /// See [`crate::LogStore::charge_producer`].
+    pub(crate) fn charge(
+        &mut self,
+        partitions: &LogTable,
+        id: PartitionId,
+        batch: &Validated,
+        user: &Principal,
+    ) -> Result<(), AppendError> {
+        let log = &partitions[id];
+        let producer = (id, batch.producer_id);
+
+        // A producer that its topic refuses takes nothing, and must not count against the user's other topics.
+        let follower_reserve = log.follower_producer_reserve.map(|reserve| reserve as usize);
+        if let Some(free) = self.reserve().into_iter().chain(follower_reserve).min()
+            && !log.producers.contains(batch.producer_id)
+            && !(self.admits(log) && self.charged_states.try_charge(producer, user, free))
+        {
+            return Err(AppendError::TooManyProducers);
+        }
+
+        let limit = self.limit / 2;
+        let opens_transaction = batch.is_transactional && log.open_transaction(batch.producer_id).is_none();
+
+        // At the limit, the check of the topic also makes `self.open` exact.
+        if opens_transaction
+            && self.can_open(partitions, log.topic_id())
+            && self.open >= limit
+            && !self.charged_open.try_charge(producer, user, fair_limit::free_reserve(limit, self.open))
+        {
+            return Err(AppendError::TooManyTransactions);
+        }
+        Ok(())
     }
 
     /// Returns the number of states that are left for small topics, or `None` below the limit.
@@ -127,7 +205,7 @@ impl ProducerLimit {
     /// Evicts idle producers if there are many.
     #[inline]
     pub(crate) fn poll(&mut self, now: Now, partitions: &mut LogTable, actions: &mut Vec<Action>) {
-        if self.states.total() <= self.limit / 2 {
+        if self.states.total() <= self.limit / 2 && self.charged_states.by_producer.is_empty() {
             return;
         }
         if self.next_scan <= now.monotonic || self.states.total() > self.scanned_count + self.limit / SCANS {
@@ -171,6 +249,8 @@ impl ProducerLimit {
             }
         }
 
+        self.charged_states.retain(partitions, |log, id| log.producers.contains(id));
+        self.charged_open.retain(partitions, |log, id| log.open_transaction(id).is_some());
         self.scanned_count = self.states.total();
         self.next_scan = now.monotonic.saturating_add(Micros(window.0 / SCANS as u64));
     }

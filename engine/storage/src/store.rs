@@ -11,7 +11,7 @@ use corelog_base::ids::Ids;
 use corelog_base::io::{Action, CommitPhase, IoResult, OpId, OpOwner, StorageTask};
 use corelog_base::limits;
 use corelog_base::metrics::{CommitStats, ConditionalCounts, EpochBumpCounts, LogCounts, LogStats};
-use corelog_base::types::{Instant, LeaderEpoch, Micros, Now, Offset, ProducerEpoch};
+use corelog_base::types::{Instant, LeaderEpoch, Micros, Now, Offset, Principal, ProducerEpoch};
 use corelog_metadata::remote::RemoteLog;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
@@ -802,6 +802,15 @@ impl LogStore {
     #[inline]
     pub fn set_follower_producer_reserve(&mut self, id: PartitionId, reserve: Option<u32>) {
         self.partitions[id].follower_producer_reserve = reserve;
+    }
+
+    /// Charges to `user` what the batch of an idempotent producer is about to take from the reserves for producer states and
+    /// open transactions.
+    ///
+    /// # Errors
+    /// The user or the topic holds too much of a reserve, so the batch must not be appended.
+    pub fn charge_producer(&mut self, id: PartitionId, batch: &Validated, user: &Principal) -> Result<(), AppendError> {
+        self.producer_limit.charge(&self.partitions, id, batch, user)
     }
 
     /// Returns the number of producer states that are left for small topics, or `None` if the shard is below its limit.

@@ -15,6 +15,9 @@ use crate::metadata::{Operation, QuorumStatus};
 
 /// A commit latency from which a disk may be slow. See `plane/health.rs`.
 pub const SLOW_LATENCY: Micros = Micros::from_millis(100);
+/// From this median of the commit latencies on, the cluster is overloaded and nobody is demoted. Any of its disks then has a long
+/// queue from time to time.
+pub const PEER_LATENCY_MAX: Micros = Micros::from_millis(50);
 
 /// The state of a shard's journal and links.
 #[derive(Debug)]

@@ -9,6 +9,8 @@ pub enum Feature {
     LogRecovery,
     /// The `Fact` record, and snapshots that are lists of records.
     TypedMetadata,
+    /// The call that tells the share coordinator to whom a state is charged.
+    ShareStateOwners,
 }
 
 impl Feature {
@@ -16,7 +18,7 @@ impl Feature {
     #[must_use]
     pub fn peer_version(self) -> u16 {
         match self {
-            Self::LogRecovery | Self::TypedMetadata => 5,
+            Self::LogRecovery | Self::TypedMetadata | Self::ShareStateOwners => 5,
         }
     }
 }

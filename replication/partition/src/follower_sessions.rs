@@ -16,9 +16,11 @@ use corelog_base::io::{Action, LogLevel, Mark};
 use corelog_base::limits;
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset};
 use corelog_metadata::ids::{BrokerEpoch, BrokerId};
+use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::{Fetched, PartitionId, Read, ReadId, ReadOwner, ReadRequest};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
+use corelog_wire::record_batch::import::empty_batch;
 
 use crate::context::ReplicaContext;
 use crate::leader::{Follower, Stream, SyncState};
@@ -110,6 +112,8 @@ struct Deferred {
 struct Transfer {
     session: ConnectionId,
     stream: StreamId,
+    /// The log end offset when the read began.
+    end: Offset,
     charged: usize,
     is_leader_throttled: bool,
     is_follower_throttled: bool,
@@ -466,6 +470,7 @@ impl Session {
         let transfer = Transfer {
             session: self.connection,
             stream: id,
+            end: log.log_end(),
             charged: max_bytes,
             is_leader_throttled,
             is_follower_throttled,
@@ -497,14 +502,19 @@ impl Session {
         self.charge(leader_throttle, transfer, -(transfer.charged as i64));
 
         let Some(stream) = self.find(table, id).and_then(|follower| follower.stream.as_mut()) else { return 0 };
-        let Some(records) = records else {
+        let Some(mut records) = records else {
             self.end_stream(cx, table, id);
             self.send(cx, Update { stream: id, kind: UpdateKind::Retry }, Fetched::empty());
             return 0;
         };
 
         let log = cx.logs.partition(PartitionId(id.leader_partition));
-        let bytes = records.len();
+        let mut bytes = records.len();
+        if bytes == 0 && stream.next < transfer.end && transfer.end <= log.active().base_offset {
+            records = fill_final_gap(log, transfer.end);
+            bytes = records.len();
+        }
+
         stream.is_scheduled = false;
         if bytes > limits::OVERSIZED_BYTES {
             if self.credit <= 0 {
@@ -563,6 +573,15 @@ impl Session {
         self.is_pinged = false;
         cx.actions.push(Action::Reply { connection: self.connection, pieces: self.response.take() });
     }
+}
+
+/// Returns a batch that takes a follower to `end`, for a log that has no batch there. Release 0.4.0 adopted such logs from
+/// Kafka, whose cleaner can remove the last batches.
+#[cold]
+fn fill_final_gap(log: &PartitionLog, end: Offset) -> Fetched {
+    let last = end - 1;
+    let epoch = log.epochs().epoch_at(last).map_or(0, |epoch| epoch.0);
+    Fetched::Memory([Bytes::copy_from_slice(&empty_batch(last.0, epoch))].into())
 }
 
 impl Deferred {

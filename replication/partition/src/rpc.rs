@@ -79,6 +79,20 @@ pub enum Call {
         /// One record batch with a producer id.
         batch: Vec<u8>,
     },
+    /// Like [`Self::ShareState`]. Needs [`corelog_metadata::Feature::ShareStateOwners`]. Boxed, because the size of the
+    /// largest variant is part of the encoding of all.
+    OwnedShareState(Box<OwnedShareState>),
+}
+
+/// An operation on the state of a share partition whose group has an authenticated owner.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct OwnedShareState {
+    /// The share partition.
+    pub key: StateKey,
+    /// The operation on its state.
+    pub operation: StateOperation,
+    /// The user to whom the state is charged, if it is new.
+    pub user: String,
 }
 
 impl Call {
@@ -571,6 +585,7 @@ mod tests {
             | Call::AppendDeadLetters { .. }
             | Call::CheckReplica { .. }
             | Call::DeliverScheduled { .. }
+            | Call::OwnedShareState(_)
             | Call::ShareState {
                 operation:
                     StateOperation::Create { .. }
@@ -597,6 +612,7 @@ mod tests {
         let add = AddPartitions { transactional_id, producer_id: 8, producer_epoch, partitions, verify_only: true };
         let marker =
             Marker { producer_id: 7, producer_epoch, coordinator_epoch: 8, is_commit: true, transaction_version: 2 };
+        let owned = OwnedShareState { key: key.clone(), operation: StateOperation::Delete, user: "user".into() };
         let samples = [
             ("add partitions", request(Call::AddPartitions(add))),
             ("write marker", request(Call::WriteMarker { marker })),
@@ -606,6 +622,7 @@ mod tests {
             ("write share state", share(StateOperation::Write(state.clone()))),
             ("delete share state", share(StateOperation::Delete)),
             ("replace share state", share(StateOperation::Replace(keyed.clone()))),
+            ("owned share state", request(Call::OwnedShareState(Box::new(owned)))),
             ("unload share", request(Call::UnloadShare { group: "group".into() })),
             ("log bounds", request(Call::LogBounds)),
             ("append dead letters", request(Call::AppendDeadLetters { batch: vec![7, 8, 9] })),

@@ -7,12 +7,13 @@
 //! - A group has at most one task, and a task's waiter gets exactly one result.
 //! - A task that fails can be repeated. The next heartbeat repeats an initialization.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use corelog_base::types::{Instant, Micros, Principal};
-use corelog_metadata::MetadataImage;
-use corelog_partition::rpc::{Call, CallId, CallOwner};
+use corelog_metadata::{Feature, MetadataImage};
+use corelog_partition::rpc::{Call, CallId, CallOwner, OwnedShareState};
 use corelog_partition::share_state::{StateKey, StateOperation, UNSET};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
@@ -174,7 +175,7 @@ impl ShareTasks {
     }
 
     /// Sends a task's next calls, unless it is backing off.
-    fn send_calls(&mut self, cx: &mut Context<'_>, key: &GroupKey) -> TaskProgress {
+    fn send_calls(&mut self, cx: &mut Context<'_>, key: &GroupKey, owner: &Principal) -> TaskProgress {
         let task = self.tasks.get_mut(key).expect("task exists");
         let is_retrying = task.retry_at.take_if(|at| *at <= cx.now.monotonic).is_some();
         if is_retrying && task.deadline <= cx.now.monotonic {
@@ -190,7 +191,7 @@ impl ShareTasks {
             } else {
                 // Without a state topic, the call fails like one for any unknown partition.
                 let coordinator = state_key.coordinator(cx.metadata.image()).unwrap_or_default();
-                (coordinator, Call::ShareState { key: state_key, operation: task.kind.operation(start_offset) })
+                (coordinator, state_call(cx.metadata.image(), state_key, task.kind.operation(start_offset), owner))
             };
             let call = cx.calls.send(CallOwner::ShareGroups, topic_id, partition, call);
             self.calls.insert(call, (key.clone(), step));
@@ -326,7 +327,8 @@ impl ShareTasks {
 
     /// Sends a task's next calls or, after the last one, stores its outcome.
     fn advance(&mut self, cx: &mut Context<'_>, store: &mut GroupStore, key: &GroupKey) {
-        match self.send_calls(cx, key) {
+        let owner = store.table.entry(key.0, &key.1).map(|entry| entry.owner.clone()).unwrap_or_default();
+        match self.send_calls(cx, key, &owner) {
             TaskProgress::Waiting => {}
             TaskProgress::TimedOut => self.finish(cx, store, key, Err(ErrorCode::COORDINATOR_NOT_AVAILABLE)),
             TaskProgress::Called(kind, positions) => {
@@ -376,6 +378,14 @@ impl ShareTasks {
             }
         }
     }
+}
+
+/// Returns the call that runs `operation`, and charges a new state to the group's `owner`.
+fn state_call(image: &MetadataImage, key: StateKey, operation: StateOperation, owner: &Principal) -> Call {
+    if *owner == Principal::Anonymous || !image.supports(Feature::ShareStateOwners) {
+        return Call::ShareState { key, operation };
+    }
+    Call::OwnedShareState(Box::new(OwnedShareState { key, operation, user: owner.name().into() }))
 }
 
 /// Marks partitions as initializing or deleting, before the share coordinator is called.

@@ -137,6 +137,10 @@ impl SchedulePartition {
         &self.scanner.index
     }
 
+    pub(super) fn has_open_batch(&self) -> bool {
+        self.scanner.has_open_batch()
+    }
+
     pub(super) fn handle_read(&mut self, read: ReadId, result: &Result<Fetched, ErrorCode>) {
         self.scanner.handle_read(read, result);
     }
@@ -170,6 +174,10 @@ impl SchedulePartition {
             false
         });
 
+        if self.scanner.has_open_batch() {
+            return now;
+        }
+
         let mut deadline = self.retry_at;
         if now >= self.retry_at {
             deadline = self.deliver(cx, shared).unwrap_or_else(|reason| {
@@ -200,6 +208,11 @@ impl SchedulePartition {
 
     /// Advances both scans of the index. Returns whether either made progress.
     fn scan(&mut self, cx: &mut Context<'_>, shared: &mut Shared) -> Result<bool, ErrorCode> {
+        self.scanner.continue_batch(cx, shared, &self.delivered);
+        if self.scanner.has_open_batch() {
+            return Ok(true);
+        }
+
         let replica = cx.partitions.replica(self.log);
         let high_watermark = replica.offsets().high_watermark;
         let scanned = self.index().scanned();
@@ -215,6 +228,9 @@ impl SchedulePartition {
         };
         self.scanner.index.set_budget(budget);
         let mut has_scanned = self.scanner.step(cx, shared, Scan::Tail, scanned..end, &self.delivered)?;
+        if self.scanner.has_open_batch() {
+            return Ok(true);
+        }
         self.scanner.publish_placement(cx);
 
         let index = &mut self.scanner.index;

@@ -26,8 +26,8 @@ use super::entry::Entry;
 /// Set in the producer ids of schedules. The controller allocates ids from 0, and imported ones have bit 62, so no client
 /// has an id from this value on.
 pub const PRODUCER_ID_BIT: i64 = 1 << 61;
-/// Limit on the topics that [`downstream`] returns. It bounds the work of an authorization.
-pub const DOWNSTREAM_MAX: usize = 16;
+/// Limit on the targets in a chain of schedules. It bounds the work of authorizing a write and of checking a new target.
+pub const DOWNSTREAM_MAX: usize = 32;
 
 /// Returns the topics that receive the records of `topic`: its target, the target of that, and so on. Returns `None` if
 /// there are more than [`DOWNSTREAM_MAX`].

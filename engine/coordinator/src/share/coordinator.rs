@@ -20,7 +20,7 @@ use core::ops::Bound;
 use corelog_base::fair_limit::{Demand, Ledger};
 use corelog_base::internal_topics::SHARE_STATE_TOPIC;
 use corelog_base::limits;
-use corelog_base::types::{Instant, Micros, Now, Offset};
+use corelog_base::types::{Instant, Micros, Now, Offset, Principal};
 use corelog_metadata::ids::PartitionIndex;
 use corelog_partition::rpc::{CallOutput, CallTicket};
 use corelog_partition::share_state::{
@@ -60,6 +60,24 @@ struct Entry {
     is_writing: bool,
     /// The bytes accounted to the entry.
     memory: usize,
+    /// The owner of its group when it was created. Not stored, so a loaded entry belongs to the anonymous principal.
+    owner: Principal,
+}
+
+/// Estimated bytes used by all entries.
+#[derive(Debug, Default)]
+struct Usage {
+    by_owner: Ledger<Principal>,
+    by_group: Ledger<String>,
+}
+
+impl Usage {
+    /// Sets the bytes that are accounted to an entry.
+    fn charge(&mut self, key: &StateKey, entry: &mut Entry, bytes: usize) {
+        self.by_owner.resize(&entry.owner, entry.memory, bytes);
+        self.by_group.resize(&key.group, entry.memory, bytes);
+        entry.memory = bytes;
+    }
 }
 
 /// A pass over the entries of a partition.
@@ -88,8 +106,7 @@ struct Partition {
 pub struct ShareCoordinator {
     runtime: Runtime<StateChange>,
     partitions: BTreeMap<i32, Partition>,
-    /// Estimated bytes used by all entries, by group.
-    memory: Ledger<String>,
+    memory: Usage,
     next_pruning: Option<Instant>,
     /// Whether a sweep may be able to continue.
     is_sweeping: bool,
@@ -110,14 +127,14 @@ impl ShareCoordinator {
                 config.share.load_buffer_bytes
             }),
             partitions: BTreeMap::new(),
-            memory: Ledger::default(),
+            memory: Usage::default(),
             next_pruning: None,
             is_sweeping: false,
             is_stopping: false,
         }
     }
 
-    /// Starts an operation on partition `index` of the state topic.
+    /// Starts an operation on partition `index` of the state topic. A new state is charged to `owner`.
     ///
     /// # Errors
     /// If the operation is rejected at once, in which case the caller responds to `ticket`.
@@ -127,6 +144,7 @@ impl ShareCoordinator {
         index: i32,
         key: StateKey,
         operation: StateOperation,
+        owner: Principal,
         ticket: CallTicket,
     ) -> Result<(), ErrorCode> {
         self.refresh(cx);
@@ -147,7 +165,8 @@ impl ShareCoordinator {
             None => Arc::new(key),
         };
 
-        partition.entries.entry(Arc::clone(&key)).or_default().tasks.push_back(Task::Call(ticket, operation));
+        let entry = partition.entries.entry(Arc::clone(&key)).or_insert_with(|| Entry { owner, ..Entry::default() });
+        entry.tasks.push_back(Task::Call(ticket, operation));
         self.advance(cx, index, &key, None);
         Ok(())
     }
@@ -371,8 +390,8 @@ impl StateMachine for ShareCoordinator {
     }
 
     fn unload(&mut self, cx: &mut Context<'_>, index: i32, _: &[Waiter]) {
-        for (key, entry) in self.partitions.remove(&index).unwrap_or_default().entries {
-            self.memory.resize(&key.group, entry.memory, 0);
+        for (key, mut entry) in self.partitions.remove(&index).unwrap_or_default().entries {
+            self.memory.charge(&key, &mut entry, 0);
             for task in entry.tasks {
                 if let Task::Call(ticket, _) = task {
                     cx.calls.respond(ticket, ErrorCode::NOT_COORDINATOR);
@@ -388,7 +407,7 @@ impl Entry {
         &mut self,
         cx: &Context<'_>,
         runtime: &mut Runtime<StateChange>,
-        usage: &Ledger<String>,
+        usage: &Usage,
         index: i32,
         key: &Arc<StateKey>,
     ) -> Result<(), ErrorCode> {
@@ -399,7 +418,8 @@ impl Entry {
         let size = |stored: &Option<Stored>| stored.as_ref().map_or(0, |stored| entry_bytes(key, Some(stored)));
         let demand = if self.committed.is_some() { Demand::Ongoing } else { Demand::New };
         let limit = cx.memory_part(limits::SHARE_MEMORY_DIVISOR);
-        if size(&state) > size(&self.committed) + usage.room(limit, &key.group, usage.held(&key.group), demand) {
+        let room = usage.by_owner.room(limit, &self.owner, usage.by_group.held(&key.group), demand);
+        if size(&state) > size(&self.committed) + room {
             return Err(ErrorCode::COORDINATOR_NOT_AVAILABLE);
         }
 
@@ -418,11 +438,10 @@ impl Entry {
     }
 
     /// Updates the entry's part of `usage`. An unused entry accounts for nothing.
-    fn account(&mut self, key: &StateKey, usage: &mut Ledger<String>) {
+    fn account(&mut self, key: &StateKey, usage: &mut Usage) {
         let is_unused = self.committed.is_none() && self.tasks.is_empty();
-        let memory = if is_unused { 0 } else { entry_bytes(key, self.committed.as_ref()) };
-        usage.resize(&key.group, self.memory, memory);
-        self.memory = memory;
+        let memory = if is_unused { 0 } else { entry_bytes(key, self.committed.as_ref()) + self.owner.name().len() };
+        usage.charge(key, self, memory);
     }
 }
 

@@ -15,7 +15,9 @@ use corelog_wire::lossy::replace_invalid_utf8;
 use corelog_wire::message::Message;
 
 use super::ReplyTo;
+use super::configs::config_changes::Altered;
 use super::records::produce::ProducePart;
+use super::size_limit::{Contents, SizeLimit};
 use super::write_permit::WritePermit;
 use crate::context::Context;
 use crate::quota::Client;
@@ -33,8 +35,10 @@ pub(crate) enum RequestError {
     Decode { api: ApiKey, version: i16, error: DecodeError },
     #[error("cannot encode the response to {api} version {version}: {error}")]
     Encode { api: ApiKey, version: i16, error: EncodeError },
-    #[error("{api} request has {entries} topics and partitions, more than {REQUEST_ENTRIES_MAX}")]
-    TooManyEntries { api: ApiKey, entries: usize },
+    #[error("{api} request has {entries} topics, partitions or other entries, more than {max}")]
+    TooManyEntries { api: ApiKey, entries: usize, max: usize },
+    #[error("{api} request has {bytes} bytes, more than {max}")]
+    TooLarge { api: ApiKey, bytes: usize, max: usize },
     #[error("topic name exceeds {TOPIC_NAME_BYTES_MAX} bytes")]
     TopicNameTooLong,
     #[error("{0} for a produce request with acks=0")]
@@ -68,7 +72,7 @@ impl Request {
 }
 
 /// State that differs between invocations of the handler for the same request.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Attempt {
     pub(crate) permit: WritePermit,
     /// Monotonic time of the first invocation.
@@ -76,6 +80,8 @@ pub(crate) struct Attempt {
     /// Whether the request has already waited for earlier writes to become durable, or for a check of its key stores or
     /// its regular expression.
     pub(crate) has_waited: bool,
+    /// The results of the earlier turns of a request that alters many configs.
+    pub(crate) altered: Option<Arc<Altered>>,
 }
 
 /// A request with its header decoded.
@@ -89,6 +95,7 @@ pub(crate) struct RequestContext<'a> {
     pub(crate) attempt: Attempt,
     /// Whether the request came from another shard, which expects results for local partitions and groups only.
     pub(crate) is_subrequest: bool,
+    pub(super) entries_max: usize,
 }
 
 impl<'a> RequestContext<'a> {
@@ -114,7 +121,27 @@ impl<'a> RequestContext<'a> {
             listener: request.session.listener,
         };
         let is_subrequest = !cx.topology.owns_connection(request.id.connection);
-        Ok(Self { request, to, client_id: header.client_id, body, attempt, is_subrequest })
+        Ok(Self {
+            request,
+            to,
+            client_id: header.client_id,
+            body,
+            attempt,
+            is_subrequest,
+            entries_max: REQUEST_ENTRIES_MAX,
+        })
+    }
+
+    /// Checks the bytes of the request, and sets the limit for [`Self::check_entries`].
+    #[cold]
+    pub(crate) fn limit_size(&mut self, cx: &Context<'_>, contents: Contents) -> Result<(), RequestError> {
+        let limit = SizeLimit::of(cx, self.session(), contents);
+        let bytes = self.request.frame.len();
+        if bytes > limit.bytes {
+            return Err(RequestError::TooLarge { api: self.to.api, bytes, max: limit.bytes });
+        }
+        self.entries_max = limit.entries;
+        Ok(())
     }
 
     /// Returns the client's address, listener and principal.
@@ -135,13 +162,18 @@ impl<'a> RequestContext<'a> {
     pub(crate) fn check_config_work(&self, resources: usize) -> Result<(), RequestError> {
         const ENTRIES_PER_RESOURCE: usize = 10;
         const BYTES_PER_ENTRY: usize = 64;
-        self.check_entries((resources * ENTRIES_PER_RESOURCE).max(self.body.remaining() / BYTES_PER_ENTRY))
+        let entries = (resources * ENTRIES_PER_RESOURCE).max(self.body.remaining() / BYTES_PER_ENTRY);
+        self.check_at_most(entries, REQUEST_ENTRIES_MAX)
     }
 
-    /// Rejects a request with more than [`REQUEST_ENTRIES_MAX`] topics, partitions or other entries.
+    /// Rejects a request with more topics, partitions or other entries than its [limit](super::size_limit).
     pub(crate) fn check_entries(&self, entries: usize) -> Result<(), RequestError> {
-        if entries > REQUEST_ENTRIES_MAX {
-            return Err(RequestError::TooManyEntries { api: self.to.api, entries });
+        self.check_at_most(entries, self.entries_max)
+    }
+
+    fn check_at_most(&self, entries: usize, max: usize) -> Result<(), RequestError> {
+        if entries > max {
+            return Err(RequestError::TooManyEntries { api: self.to.api, entries, max });
         }
         Ok(())
     }

@@ -46,11 +46,16 @@ impl TryComplete<Expired> for QueuedWrite {
     }
 }
 
+/// Queues a request until its permit is granted or the monotonic deadline passes.
+pub(super) fn queue(request: Request, attempt: Attempt, deadline: Option<Instant>) -> HandlerResult {
+    let attempt = Attempt { permit: WritePermit::Granted, ..attempt };
+    HandlerResult::QueuedForMetadata(QueuedWrite { request, attempt }, deadline)
+}
+
 impl RequestContext<'_> {
-    /// Queues the request until its permit is granted or the monotonic deadline passes.
+    /// Calls [`queue`] for this attempt.
     pub(super) fn queue_for_metadata(&self, deadline: Option<Instant>) -> HandlerResult {
-        let attempt = Attempt { permit: WritePermit::Granted, ..self.attempt };
-        HandlerResult::QueuedForMetadata(QueuedWrite { request: self.request.clone(), attempt }, deadline)
+        queue(self.request.clone(), self.attempt.clone(), deadline)
     }
 
     /// Returns the deadline of a metadata write. Time spent in the queue counts towards `timeout_ms`.
@@ -67,8 +72,10 @@ impl RequestContext<'_> {
 
 /// Returns the error for [`WritePermit::TimedOut`].
 pub(super) fn permit_timed_out() -> Rejection {
+    // Clients retry after a timeout, and show only the last error.
     let message =
-        "request timed out waiting for earlier metadata changes or for the active controller; nothing was changed"
+        "request timed out waiting for earlier metadata changes or for the active controller; if it was a retry, \
+                   an earlier attempt may still be applied"
             .to_string();
     Rejection { code: ErrorCode::REQUEST_TIMED_OUT, message }
 }

@@ -274,6 +274,10 @@ impl Connection {
         self.held_bytes
     }
 
+    pub(super) fn input_queue_bytes(&self) -> usize {
+        self.input_queue_bytes
+    }
+
     pub(crate) fn has_queued_input(&self) -> bool {
         !self.input_queue.is_empty()
     }

@@ -5,12 +5,12 @@
 //! - Only Produce requests wait for log capacity. They are served in arrival order, whichever shard they came from.
 //!   One that uses up an iteration's CPU budget, or waits for the worker thread, lets those of other connections pass.
 
-use alloc::collections::{BTreeMap, VecDeque};
+use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::vec::Vec;
 
 use corelog_base::io::Action;
 use corelog_base::limits;
-use corelog_base::types::{ConnectionId, RequestId};
+use corelog_base::types::{ConnectionId, Instant, Micros, Principal, RequestId};
 use corelog_partition::transaction_writes::Verdict;
 
 use super::connection::Connection;
@@ -24,6 +24,14 @@ use crate::handlers::{ApiSpec, Request};
 /// From this size on, a request other than Produce counts towards the budget for large responses. It may have thousands of
 /// entries, and many connections may send one at once.
 const LARGE_REQUEST_BYTES: usize = 16 << 10;
+
+/// Once a request has waited this long for the worker thread, the largest holders are refused. Until then, the frames that they
+/// hold are ordinary back-pressure.
+const WORKER_WAIT_MAX: Micros = Micros::from_secs(1);
+/// The interval between checks for that, which visit every waiting request.
+const WORKER_CHECK_INTERVAL: Micros = Micros::from_millis(10);
+/// The requests that still wait then may hold 1/N of the frame budget. Sub-requests thus leave room for forwarding others.
+const WORKER_MEMORY_DIVISOR: u64 = 2 * limits::FORWARDED_MEMORY_DIVISOR;
 
 /// A source of requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,8 +69,10 @@ pub(super) struct Scheduler {
     verifying: BTreeMap<ConnectionId, Vec<Source>>,
     /// Suspended requests that wait for a change of a key partitioner, in order.
     awaiting_partitioner: Vec<Source>,
-    /// Suspended requests that wait for the worker thread. Principals take turns. Only the first may have started its job.
-    awaiting_worker: VecDeque<Source>,
+    /// Suspended requests that wait for the worker thread, and since when. Principals take turns. Only the first may have
+    /// started its job.
+    awaiting_worker: VecDeque<(Source, Instant)>,
+    next_worker_check: Instant,
     /// The later sub-requests of each of their connections, in order.
     behind_worker: BTreeMap<ConnectionId, Vec<Source>>,
     /// Connections whose next response may be large, while the read memory is exhausted.
@@ -208,13 +218,14 @@ impl Scheduler {
     /// sub-request.
     pub(super) fn await_worker(
         &mut self,
+        now: Instant,
         connection: Option<&mut Connection>,
         request: Request,
         produce: SuspendedProduce,
     ) {
         let source = self.store(connection, request, produce);
         let later = self.take_blocked(source.connection());
-        self.awaiting_worker.push_back(source);
+        self.awaiting_worker.push_back((source, now));
         self.behind_worker.entry(source.connection()).or_default().extend(later);
     }
 
@@ -227,7 +238,7 @@ impl Scheduler {
     #[cold]
     pub(super) fn start_job(&mut self, actions: &mut Vec<Action>) {
         if self.pending_batch(self.blocked_producers.front().copied()).is_none()
-            && let Some(batch) = self.pending_batch(self.awaiting_worker.front().copied())
+            && let Some(batch) = self.pending_batch(self.first_for_worker())
         {
             batch.start(actions);
         }
@@ -236,18 +247,77 @@ impl Scheduler {
     /// Puts the request whose job is finished, if any, at the head of the producer queue.
     #[cold]
     pub(super) fn finish_job(&mut self) {
-        if self.pending_batch(self.awaiting_worker.front().copied()).is_some_and(PendingBatch::poll)
-            && let Some(source) = self.awaiting_worker.pop_front()
+        if self.pending_batch(self.first_for_worker()).is_some_and(PendingBatch::poll)
+            && let Some((source, _)) = self.awaiting_worker.pop_front()
         {
-            let later = self.behind_worker.remove(&source.connection()).unwrap_or_default();
-            self.resume_first(later);
-            self.blocked_producers.push_front(source);
+            self.resume_after_worker(source);
 
             let principal_of =
                 |source: &Source| self.suspended.get(source).map(|(request, _)| &request.session.principal);
             let served = principal_of(&source);
-            self.awaiting_worker.make_contiguous().sort_by_cached_key(|waiting| principal_of(waiting) == served);
+            self.awaiting_worker.make_contiguous().sort_by_cached_key(|(waiting, _)| principal_of(waiting) == served);
         }
+    }
+
+    /// If the worker thread is overloaded, refuses the heaviest requests of each principal that holds more than its share.
+    #[cold]
+    pub(super) fn shed_jobs(&mut self, cx: &Context<'_>, connections: &mut Connections) {
+        let now = cx.now.monotonic;
+        if now < self.next_worker_check {
+            return;
+        }
+        self.next_worker_check = now + WORKER_CHECK_INTERVAL;
+        if self.awaiting_worker.iter().all(|(_, since)| now < *since + WORKER_WAIT_MAX) {
+            return;
+        }
+
+        // A running job cannot be interrupted.
+        let mut by_principal = BTreeMap::<&Principal, Vec<(Source, usize)>>::new();
+        for (source, _) in self.awaiting_worker.iter().skip(1) {
+            let (request, _) = &self.suspended[source];
+            let bytes = self.frame_bytes(*source, connections);
+            by_principal.entry(&request.session.principal).or_default().push((*source, bytes));
+        }
+
+        let limit = cx.config.memory.frames / WORKER_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
+        let share = limit as usize / by_principal.len().max(1);
+        let mut refused = BTreeSet::new();
+        for mut requests in by_principal.into_values() {
+            requests.sort_by_key(|(_, bytes)| *bytes);
+            let mut held = 0;
+            for (source, bytes) in requests {
+                // Every principal keeps one request, however large.
+                if held > 0 && held + bytes > share {
+                    refused.insert(source);
+                }
+                held += bytes;
+            }
+        }
+
+        self.awaiting_worker.retain(|(source, _)| !refused.contains(source));
+        for source in refused {
+            self.pending_batch(Some(source)).expect("a request waits for the worker with its batch").refuse();
+            self.resume_after_worker(source);
+        }
+    }
+
+    /// Returns the bytes of a request that waits for the worker thread, and of those that wait for it in turn.
+    fn frame_bytes(&self, source: Source, connections: &mut Connections) -> usize {
+        let later = self.behind_worker.get(&source.connection()).into_iter().flatten();
+        let requests = later.chain([&source]).filter_map(|source| self.suspended.get(source));
+        let queued = connections.get(source.connection()).map_or(0, |connection| connection.input_queue_bytes());
+        queued + requests.map(|(request, _)| request.frame.len()).sum::<usize>()
+    }
+
+    /// Puts a request that has left the worker's queue, and the later ones of its connection, at the head of the producer queue.
+    fn resume_after_worker(&mut self, source: Source) {
+        let later = self.behind_worker.remove(&source.connection()).unwrap_or_default();
+        self.resume_first(later);
+        self.blocked_producers.push_front(source);
+    }
+
+    fn first_for_worker(&self) -> Option<Source> {
+        self.awaiting_worker.front().map(|(source, _)| *source)
     }
 
     fn pending_batch(&mut self, source: Option<Source>) -> Option<&mut PendingBatch> {
@@ -380,7 +450,7 @@ impl Scheduler {
     pub(super) fn cancel(&mut self, id: ConnectionId) {
         self.suspended.remove(&Source::Connection(id));
         if self.behind_worker.remove(&id).is_some() {
-            self.awaiting_worker.retain(|source| *source != Source::Connection(id));
+            self.awaiting_worker.retain(|(source, _)| *source != Source::Connection(id));
         }
     }
 

@@ -23,6 +23,7 @@ mod listeners;
 mod memory;
 mod moves;
 mod quotas;
+mod size_limit;
 mod splicing;
 
 const PRODUCE: i16 = 9;
@@ -470,17 +471,6 @@ fn random_frames_leak_no_state() {
         host.paused.clear();
     }
     assert!(is_quiescent(&mut host));
-}
-
-#[test]
-fn too_many_entries_close_the_connection() {
-    let mut host = TestBroker::new();
-    let id = host.open(1);
-    let partitions = vec![FetchPartition { partition: 0, ..Default::default() }; limits::REQUEST_ENTRIES_MAX];
-    let topics = [FetchTopic { topic: "t", partitions: (&partitions).into(), ..Default::default() }];
-    host.send(id, FETCH, &FetchRequest { topics: (&topics).into(), session_epoch: -1, ..Default::default() });
-    assert!(host.closed.contains(&id));
-    assert!(host.messages.last().unwrap().1.contains("110001 topics and partitions"));
 }
 
 #[test]

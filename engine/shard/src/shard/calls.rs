@@ -1,7 +1,7 @@
 //! Runs the calls that a shard receives, and delivers the results of those that it sent.
 
 use corelog_base::internal_topics::OFFSETS_TOPIC;
-use corelog_base::types::Now;
+use corelog_base::types::{Now, Principal};
 use corelog_coordinator::runtime::validated;
 use corelog_coordinator::schedule;
 use corelog_partition::rpc::{Call, CallId, CallOutput, CallOwner, CallTicket, Envelope};
@@ -104,7 +104,13 @@ fn run(env: &mut Env<'_>, ticket: CallTicket, envelope: Envelope) -> Result<(), 
             services.transactions.handle_add_partitions(&mut cx.for_coordinator(), ticket, &call)
         }
         Call::ShareState { key, operation } => {
-            services.share_coordinator.submit(&mut cx.for_coordinator(), envelope.partition, key, operation, ticket)?;
+            let cx = &mut cx.for_coordinator();
+            services.share_coordinator.submit(cx, envelope.partition, key, operation, Principal::Anonymous, ticket)?;
+        }
+        Call::OwnedShareState(call) => {
+            let cx = &mut cx.for_coordinator();
+            let owner = Principal::User(call.user.into());
+            services.share_coordinator.submit(cx, envelope.partition, call.key, call.operation, owner, ticket)?;
         }
         Call::UnloadShare { group } => {
             services.shares.unload(&(log, group.into()));

@@ -4,7 +4,7 @@ use alloc::vec::Vec;
 
 use corelog_base::io::Action;
 use corelog_base::types::Now;
-use corelog_control::message::{ControlMessage, SLOW_LATENCY, ShardProgress, Usage};
+use corelog_control::message::{ControlMessage, PEER_LATENCY_MAX, ShardProgress, Usage};
 use corelog_partition::context::ReplicaContext;
 
 use super::Shard;
@@ -17,8 +17,8 @@ impl Shard {
         let sequence = self.logs.journal_progress();
         let latency = self.logs.take_commit_latency(now.monotonic);
 
-        // Without commits, a disk that has recovered would count as slow for good, and a demoted one as healthy.
-        if latency >= SLOW_LATENCY || self.replicas.is_demoted(self.node) {
+        // Without commits, a disk that has recovered would count as slow or overloaded for good, and a demoted one as healthy.
+        if latency >= PEER_LATENCY_MAX || self.replicas.is_demoted(self.node) {
             self.logs.probe_disk(now.monotonic, actions);
         }
 

@@ -37,7 +37,7 @@ type Address = (u16, u16);
 
 #[derive(Clone)]
 pub(crate) struct Host {
-    disk: FaultDisk,
+    pub(crate) disk: FaultDisk,
     /// Set when the data directory is created.
     directory_id: Option<DirectoryId>,
     /// Overrides of the broker configuration.

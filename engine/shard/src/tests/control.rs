@@ -1,5 +1,6 @@
 //! Membership, fencing and refusals. All times are simulated.
 
+mod final_gap;
 mod metrics;
 mod sole_member;
 

@@ -688,7 +688,7 @@ fn response_size_is_bounded_for_repeated_entries() {
     SimpleCommit { group: "g", partitions: &[partition(0, 10, Some(&text))] }.send(&mut host, id, 8, "t");
     host.commit();
     host.reply(id);
-    let indexes = vec![0; 50_000];
+    let indexes = vec![0; 10_000];
     for version in [1, 9] {
         let old = [OffsetFetchRequestTopic { name: "t", partition_indexes: (&indexes).into() }];
         let topics =
@@ -700,7 +700,7 @@ fn response_size_is_bounded_for_repeated_entries() {
         };
         host.send(id, version, &request);
         let reply = host.reply(id);
-        assert!((60 << 20..68 << 20).contains(&reply.len()), "{} bytes", reply.len());
+        assert!((1 << 20..2 << 20).contains(&reply.len()), "{} bytes", reply.len());
     }
     let mut member = Member::new(&mut host, 10);
     member.send_join_as(&mut host, 0, "members", ("range", &vec![0; 10_000]));
@@ -714,7 +714,7 @@ fn response_size_is_bounded_for_repeated_entries() {
     let names = vec!["members"; 10_000];
     host.send(id, 4, &DescribeGroupsRequest { groups: (&names).into(), ..Default::default() });
     let reply = host.reply(id);
-    assert!((60 << 20..68 << 20).contains(&reply.len()), "{} bytes", reply.len());
+    assert!((1 << 20..2 << 20).contains(&reply.len()), "{} bytes", reply.len());
     let response: DescribeGroupsResponse<'_> = decode(ApiKey::DescribeGroups, 4, &reply);
     assert_eq!(response.groups.len(), names.len());
     assert_eq!(response.groups.iter().last().unwrap().error_code, ErrorCode::UNKNOWN_SERVER_ERROR);

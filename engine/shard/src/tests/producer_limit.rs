@@ -4,12 +4,12 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use corelog_base::io::LogLevel;
-use corelog_base::types::{Now, Offset, ProducerEpoch};
+use corelog_base::types::{Now, Offset, Principal, ProducerEpoch};
 use corelog_storage::{FollowerAppendError, Marker, PartitionId, Reserve};
 use corelog_wire::api::produce::ProduceResponse;
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
-use corelog_wire::record_batch::{BatchBuilder, NewRecord, RecordBatch};
+use corelog_wire::record_batch::{BatchBuilder, NewRecord, ProduceRules, RecordBatch, validate};
 
 use crate::server::testing::{TestBroker, decode};
 
@@ -23,20 +23,25 @@ struct Fixture {
     log: PartitionId,
     /// The topic that is written to.
     topic: &'static str,
+    user: Principal,
 }
 
 impl Fixture {
     fn new() -> Self {
+        Self::with_limit(LIMIT)
+    }
+
+    fn with_limit(limit: i64) -> Self {
         let mut host =
-            TestBroker::with(|config| config.set("corelog.producer.states.max", &LIMIT.to_string()).unwrap());
+            TestBroker::with(|config| config.set("corelog.producer.states.max", &limit.to_string()).unwrap());
         let topic = host.create_topic("t", 1, &[("retention.ms", "-1")]);
         let log = host.partition(topic, 0);
-        Self { host, log, topic: "t" }
+        Self { host, log, topic: "t", user: Principal::Anonymous }
     }
 
     /// Produces one record, and returns its offset.
     fn write(&mut self, producer: i64, sequence: i32, timestamp: i64) -> Result<i64, ErrorCode> {
-        let id = self.host.open(1);
+        let id = self.host.open_as(1, self.user.clone());
         self.host.send_produce(id, self.topic, 1, &batch(producer, sequence, timestamp));
         self.host.commit();
         let reply = self.host.reply(id);
@@ -181,4 +186,50 @@ fn leader_admits_producers_within_the_reserve_of_its_followers() {
         it.host.logs().set_follower_producer_reserve(it.log, Some(reserve));
         assert_eq!((0..).find(|producer| it.write(*producer, 0, OLD_MS).is_err()), Some(reserve.into()));
     }
+}
+
+#[test]
+fn user_with_many_topics_leaves_room_for_other_users() {
+    let mut it = Fixture::with_limit(64);
+    let topics = ["a", "b", "c", "d", "e", "f"];
+    for topic in topics {
+        it.host.create_topic(topic, 1, &[]);
+    }
+
+    // The second round needs the charges of the first to be released.
+    for first in [0, 100] {
+        it.user = Principal::User("greedy".into());
+        let admitted = topics.map(|topic| {
+            it.topic = topic;
+            (first..).take_while(|producer| it.write(*producer, 0, OLD_MS).is_ok()).count()
+        });
+        assert_eq!(admitted, [64, 8, 4, 0, 0, 0]);
+
+        it.user = Principal::User("other".into());
+        it.topic = "t";
+        assert!(it.write(first, 0, OLD_MS).is_ok());
+        it.host.advance_ms(WINDOW_MS);
+    }
+}
+
+#[test]
+fn user_with_many_topics_leaves_room_for_the_transactions_of_others() {
+    let mut it = Fixture::with_limit(128);
+    let mut fill = |topic, user: &str| {
+        let topic = it.host.create_topic(topic, 1, &[]);
+        let log = it.host.partition(topic, 0);
+        let opened = (0..).take_while(|producer| {
+            let mut builder = BatchBuilder::new().producer(*producer, 0, 0).transactional(true);
+            builder.append(&NewRecord::default());
+            let bytes = builder.build();
+            let (batch, validated) = validate(&bytes, &ProduceRules::default()).unwrap();
+            let now = it.host.now;
+            let logs = it.host.logs();
+            logs.charge_producer(log, &validated, &Principal::User(user.into())).is_ok()
+                && logs.append(now, log, &batch, &validated, Reserve::Denied).is_ok()
+        });
+        opened.count()
+    };
+    assert_eq!(["a", "b", "c", "d"].map(|topic| fill(topic, "greedy")), [64, 8, 4, 0]);
+    assert_eq!(fill("e", "other"), 2);
 }

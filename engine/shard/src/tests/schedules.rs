@@ -577,9 +577,34 @@ fn heavy_batch_is_decompressed_on_the_worker() {
 
 #[test]
 fn chains_are_limited() {
-    let mut f = Fixture::with(|_| {});
+    let mut f = restricted();
     for length in 1..=33 {
         let codes = f.create(&[(&length.to_string(), &[(TARGET_CONFIG, &(length - 1).to_string())])]);
         assert_eq!(codes, [if length <= 32 { NONE } else { INVALID_CONFIG }]);
     }
+    assert_eq!(f.create(&[("s", &[(TARGET_CONFIG, "31")])]), [NONE]);
+    f.schedule(&[delayed("the longest chain can be written")]);
+}
+
+#[test]
+fn huge_batch_from_before_the_schedule_is_indexed_in_slices() {
+    let mut host = TestBroker::new();
+    let mut f = Fixture { connection: host.open(1), host };
+    let pending = |f: &Fixture| f.host.shard().metrics().schedules.partitions[0].pending;
+    assert_eq!(f.create(&[("t", &[]), ("s", &[])]), [NONE; 2]);
+    let mut timers = vec![at(DAY_MS, ""); BATCH_RECORDS_MAX];
+    timers[0] = Timer { id: Some("id"), ..at(0, "replaced") };
+    timers.push(Timer { id: Some("id"), ..at(0, "last") });
+    f.schedule(&timers);
+    assert_eq!(f.alter(&[("s", TARGET_CONFIG, "t")]), [NONE]);
+
+    let mut indexed = 0;
+    for _ in 0..100 {
+        f.host.advance_ms(1);
+        let pending = pending(&f);
+        assert!(pending < indexed + 10_000, "{indexed} records, and then {pending}");
+        indexed = pending;
+    }
+    assert_eq!(f.delivered_after(100), ["last"]);
+    assert_eq!(pending(&f), BATCH_RECORDS_MAX as u64 - 1);
 }

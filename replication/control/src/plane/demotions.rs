@@ -21,13 +21,11 @@ use corelog_metadata::{MetadataImage, MetadataRecord};
 
 use super::Context;
 use super::protocol::HealthReport;
-use crate::message::SLOW_LATENCY;
+use crate::message::{PEER_LATENCY_MAX, SLOW_LATENCY};
 
 /// An outlier's latency is this many times the median of its peers' means during [`MEAN_TIME`].
 const OUTLIER_FACTOR: u64 = 8;
 pub(super) const MEAN_TIME: Micros = Micros::from_secs(5);
-/// From this median on, the cluster is overloaded. Any of its disks then has a long queue from time to time.
-const PEER_LATENCY_MAX: Micros = Micros::from_millis(50);
 /// A demoted broker counts as healthy below this many times that median, or while it is not slow.
 const HEALTHY_FACTOR: u64 = 3;
 /// It is slow in this many reports, or about half of the time, during [`SLOW_WINDOW`]. A disk that stalls again and again completes

@@ -1,6 +1,6 @@
 //! Writes to a partition that this shard leads, and the rules for admitting them.
 
-use corelog_base::types::{Instant, Now, Offset};
+use corelog_base::types::{Instant, Now, Offset, Principal};
 use corelog_storage::{AppendError, Appended, FollowerAppendError, LogStore, Marker, PartitionId, Reserve};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::{RecordBatch, Validated};
@@ -156,6 +156,14 @@ impl<'a> LeaderHandle<'a> {
         self.logs.append_as_follower(now, self.id, batch, Reserve::Denied)?;
         self.logs.record_import(self.id, batch);
         Ok(())
+    }
+
+    /// See [`LogStore::charge_producer`].
+    ///
+    /// # Errors
+    /// The batch must not be appended.
+    pub fn charge_producer(&mut self, batch: &Validated, user: &Principal) -> Result<(), AppendError> {
+        self.logs.charge_producer(self.id, batch, user)
     }
 
     /// Checks a batch that is about to be rejected for its sequence.

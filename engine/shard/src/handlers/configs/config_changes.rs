@@ -2,12 +2,15 @@
 //!
 //! Each resource is updated atomically and independently of the others. The response is sent once the changes are
 //! durable and every shard has applied them.
+//!
+//! A large request is handled in *turns*. After each, it queues again behind the other metadata writes.
 
 pub(crate) mod tls_check;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::{String, ToString};
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_base::config::{
@@ -15,7 +18,7 @@ use corelog_base::config::{
     client_metrics_list_default, group_list_default, is_tls_store_key,
 };
 use corelog_base::limits;
-use corelog_metadata::controller::{self, ConfigChange, ConfigRules, InvalidConfig, Rejection};
+use corelog_metadata::controller::{self, ConfigChange, ConfigOperation, ConfigRules, InvalidConfig, Rejection};
 use corelog_metadata::ids::BrokerId;
 use corelog_metadata::quorum::ProposalId;
 use corelog_metadata::{CORDONED_LOG_DIRS, ConfigResource, MIN_INSYNC_REPLICAS, MetadataRecord};
@@ -31,7 +34,11 @@ use crate::handlers::configs::broker_loggers;
 use crate::handlers::configs::resources::{authorize, check_broker_id, invalid_request, unknown_resource};
 use crate::handlers::proposals::Proposals;
 use crate::handlers::topics::{data_flows, schedule_target};
-use crate::handlers::{HandlerResult, ReplyTo, RequestContext};
+use crate::handlers::write_permit::{WritePermit, permit_timed_out, queue};
+use crate::handlers::{Attempt, HandlerResult, ReplyTo, RequestContext};
+
+/// The [cost](Resource::cost) after which a turn ends.
+const TURN_COST: usize = 64 << 10;
 
 /// A config resource and its requested change.
 pub(super) struct Resource<'a> {
@@ -41,6 +48,22 @@ pub(super) struct Resource<'a> {
 }
 
 impl<'a> Resource<'a> {
+    /// Estimates the work of validating and applying the change, in bytes of values.
+    fn cost(&self) -> usize {
+        const BASE: usize = 256;
+        let bytes = |operation: &ConfigOperation<'_>| match operation {
+            ConfigOperation::Set(value) | ConfigOperation::Append(value) | ConfigOperation::Subtract(value) => {
+                value.len()
+            }
+            ConfigOperation::Delete => 0,
+        };
+        BASE + match &self.change {
+            Ok(ConfigChange::Incremental(operations)) => operations.iter().map(|(key, it)| key.len() + bytes(it)).sum(),
+            Ok(ConfigChange::Replacement(configs)) => configs.iter().map(|(key, value)| key.len() + value.len()).sum(),
+            Err(_) => 0,
+        }
+    }
+
     /// Distinguishes resources. `1` and `01` name the same broker.
     fn identity(&self) -> (i8, Result<i32, &'a str>) {
         match self.name.parse() {
@@ -56,7 +79,7 @@ pub(super) type Encode = fn(&ReplyTo, &[ResourceOutcome]) -> HandlerResult;
 /// Dynamic broker configs including this request's changes. The key `None` holds the cluster-wide defaults.
 type BrokerOverrides = BTreeMap<Option<BrokerId>, BTreeMap<String, String>>;
 
-/// Changes made by earlier resources of the same request.
+/// Changes made by earlier resources of the same turn.
 #[derive(Default)]
 struct StagedChanges {
     broker_overrides: BrokerOverrides,
@@ -68,7 +91,7 @@ struct StagedChanges {
 }
 
 /// The result for one resource.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct ResourceOutcome {
     pub(super) kind: i8,
     pub(super) name: String,
@@ -85,7 +108,34 @@ impl ResourceOutcome {
     }
 }
 
-/// Validates the changes and, unless `validate_only` is set, proposes the valid ones and waits for them.
+/// The progress of a request.
+#[derive(Clone, Debug)]
+pub(crate) struct Altered {
+    /// One for each resource. Those from `next` on have failed only if they are duplicates.
+    outcomes: Vec<ResourceOutcome>,
+    next: usize,
+}
+
+impl Altered {
+    fn new(resources: &[Resource<'_>]) -> Self {
+        let mut occurrences: BTreeMap<_, usize> = BTreeMap::new();
+        for resource in resources {
+            *occurrences.entry(resource.identity()).or_insert(0) += 1;
+        }
+
+        let mut outcomes = Vec::with_capacity(resources.len());
+        for resource in resources {
+            let outcome = match occurrences[&resource.identity()] {
+                1 => Ok(()),
+                _ => Err(invalid_request("Each resource must appear at most once.".to_string())),
+            };
+            outcomes.push(ResourceOutcome { kind: resource.kind, name: resource.name.to_string(), outcome });
+        }
+        Self { outcomes, next: 0 }
+    }
+}
+
+/// Validates the changes of the next turn and, unless `validate_only` is set, proposes the valid ones and waits for them.
 pub(super) fn alter(
     cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
@@ -93,47 +143,56 @@ pub(super) fn alter(
     resources: Vec<Resource<'_>>,
     validate_only: bool,
 ) -> HandlerResult {
-    if let Some(delayed) = tls_check::start(cx, request_cx, encode, &resources) {
-        return delayed;
-    }
+    let mut altered = match &request_cx.attempt.altered {
+        Some(earlier) => Altered::clone(earlier),
+        None => match tls_check::start(cx, request_cx, encode, &resources) {
+            Some(delayed) => return delayed,
+            None => Altered::new(&resources),
+        },
+    };
 
-    let mut occurrences: BTreeMap<_, usize> = BTreeMap::new();
-    for resource in &resources {
-        *occurrences.entry(resource.identity()).or_insert(0) += 1;
+    // Without a controller, each further turn would wait for its own timeout.
+    if altered.next > 0 && request_cx.attempt.permit == WritePermit::TimedOut {
+        for resource in &mut altered.outcomes[altered.next..] {
+            resource.outcome = Err(permit_timed_out());
+        }
+        return encode(&request_cx.to, &altered.outcomes);
     }
 
     let mut proposals = Proposals::default();
-    let mut outcomes = Vec::with_capacity(resources.len());
     let mut staged = StagedChanges::default();
-    for (index, resource) in resources.iter().enumerate() {
-        let outcome = match occurrences.get(&resource.identity()) {
-            Some(1) => authorize(cx, request_cx, AclOperation::AlterConfigs, resource.kind, resource.name)
-                .and_then(|()| alter_resource(cx, request_cx, resource, validate_only, &mut staged)),
-            _ => Err(invalid_request("Each resource must appear at most once.".to_string())),
-        };
-
-        if let Ok(Some(proposal)) = outcome {
-            proposals.insert(proposal, index);
+    let mut cost = 0;
+    while cost < TURN_COST
+        && let Some(resource) = resources.get(altered.next)
+    {
+        let outcome = &mut altered.outcomes[altered.next].outcome;
+        if outcome.is_ok() {
+            let result = authorize(cx, request_cx, AclOperation::AlterConfigs, resource.kind, resource.name)
+                .and_then(|()| alter_resource(cx, request_cx, resource, validate_only, &mut staged));
+            match result {
+                Ok(Some(proposal)) => proposals.insert(proposal, altered.next),
+                Ok(None) => {}
+                Err(rejection) => *outcome = Err(rejection),
+            }
+            cost += resource.cost();
         }
-
-        outcomes.push(ResourceOutcome {
-            kind: resource.kind,
-            name: resource.name.to_string(),
-            outcome: outcome.map(|_| ()),
-        });
+        altered.next += 1;
     }
 
     let to = request_cx.to;
-    let weight = outcomes.iter().map(|resource| resource.name.len() + size_of::<ResourceOutcome>()).sum();
+    let unfinished = (altered.next < resources.len()).then(|| request_cx.request.clone());
+    let weight = request_cx.request.frame.len() + size_of_val(&*altered.outcomes);
     proposals.respond_when_done(cx, weight, move |_, failures| {
         for (index, mut rejection) in failures {
             if rejection.code == ErrorCode::UNKNOWN_TOPIC_ID {
                 // The topic was deleted concurrently, and the client identified it by name.
                 rejection.code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
             }
-            outcomes[index].outcome = Err(rejection);
+            altered.outcomes[index].outcome = Err(rejection);
         }
-        encode(&to, &outcomes)
+
+        let Some(request) = unfinished else { return encode(&to, &altered.outcomes) };
+        queue(request, Attempt { altered: Some(Arc::new(altered)), ..Attempt::default() }, None)
     })
 }
 
@@ -216,11 +275,6 @@ fn check_new_target(
         schedule_target::check(cx.metadata.image(), topic, target, &changed)?;
     }
 
-    // Each check reads all earlier changes.
-    const TARGET_CHANGES_MAX: usize = 256;
-    if staged.targets.len() == TARGET_CHANGES_MAX {
-        return Err(invalid_request(format!("One request can change the targets of {TARGET_CHANGES_MAX} schedules.")));
-    }
     staged.targets.push((topic.into(), target.map(String::from)));
     Ok(())
 }

@@ -16,6 +16,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::routing::authorize;
 use crate::context::Context;
+use crate::handlers::described::has_duplicates;
 use crate::handlers::gather::Collector;
 use crate::handlers::subrequest::ShardResults;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
@@ -54,20 +55,20 @@ pub(crate) fn handle(
     let request: DescribeGroupsRequest<'_> = request_cx.decode()?;
     request_cx.check_entries(request.groups.len())?;
 
-    let mut remaining = services.described.room(cx);
+    let mut room = services.described.room(cx, has_duplicates(request.groups));
     let mut groups = ShardResults::new(request_cx.is_subrequest, request.groups.len());
     for group in request.groups {
         let found =
             authorize(cx, request_cx, group).and_then(|()| coordinator.locate(&mut cx.for_coordinator(), group));
-        groups.push(found, |location| match location {
+        groups.push(room.admit(cx, request_cx.session(), found), |location| match location {
             Err(error) => GroupDescription::with_error(group, error),
-            Ok(index) => describe(coordinator, index, group, request_cx.to.version, &mut remaining),
+            Ok(index) => describe(coordinator, index, group, request_cx.to.version, &mut room.remaining),
         });
     }
 
     let session = request.include_authorized_operations.then(|| request_cx.session().clone());
     let to = request_cx.to;
-    let weight = request_cx.body.remaining() * 2 + services.described.charge(cx, remaining);
+    let weight = request_cx.body.remaining() * 2 + services.described.charge(room);
     Ok(groups.respond_when_done(cx, weight, move |cx, groups| respond(cx, to, session.as_ref(), &groups)))
 }
 

@@ -30,6 +30,7 @@ use corelog_wire::error_code::ErrorCode;
 
 use super::routing::authorize;
 use crate::context::Context;
+use crate::handlers::described::has_duplicates;
 use crate::handlers::gather::Collector;
 use crate::handlers::subrequest::ShardResults;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
@@ -98,16 +99,16 @@ pub(crate) fn handle(
     request_cx.check_entries(group_ids.len())?;
 
     let mut groups = ShardResults::new(request_cx.is_subrequest, group_ids.len());
-    let mut remaining = services.described.room(cx);
+    let mut room = services.described.room(cx, has_duplicates(group_ids));
     for group in group_ids {
         let found = authorize(cx, request_cx, group).and_then(|()| match group {
             "" => Err(LocateError::Rejected(ErrorCode::INVALID_GROUP_ID)),
             _ => services.coordinator.locate(&mut cx.for_coordinator(), group),
         });
-        groups.push(found, |location| {
+        groups.push(room.admit(cx, request_cx.session(), found), |location| {
             let described = location
                 .map_err(Rejection::from)
-                .and_then(|index| describe(&services.coordinator, cx, request_cx, index, group, &mut remaining));
+                .and_then(|index| describe(&services.coordinator, cx, request_cx, index, group, &mut room.remaining));
             let operations =
                 with_operations.then(|| cx.authorized_operations(request_cx.session(), Resource::Group(group)));
             (group.into(), described.map(|it| Description { authorized_operations: operations, ..it }))
@@ -115,7 +116,7 @@ pub(crate) fn handle(
     }
 
     let to = request_cx.to;
-    let weight = request_cx.body.remaining() * 2 + services.described.charge(cx, remaining);
+    let weight = request_cx.body.remaining() * 2 + services.described.charge(room);
     Ok(groups.respond_when_done(cx, weight, move |cx, groups| respond(cx, to, &groups, wants_topology_description)))
 }
 

@@ -153,7 +153,7 @@ pub(crate) mod consumer {
     fn check_on_worker(cx: &Context<'_>, request_cx: &RequestContext<'_>, regex: String) -> HandlerResult {
         let to = request_cx.to;
         let request = request_cx.request.clone();
-        let attempt = Attempt { has_waited: true, ..request_cx.attempt };
+        let attempt = Attempt { has_waited: true, ..request_cx.attempt.clone() };
         offload(cx, request.frame.len() + regex.len(), move || match check_regex(&regex) {
             Ok(()) => HandlerResult::Retry(request, attempt),
             Err(rejection) => respond(to, &Err(rejection)),

@@ -7,7 +7,6 @@ use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_base::limits;
 use corelog_coordinator::group::GroupCoordinator;
 use corelog_coordinator::group::offsets::{OffsetAndMetadata, Offsets};
 use corelog_coordinator::runtime::Waiter;
@@ -23,7 +22,7 @@ use corelog_wire::ids::TopicId;
 use super::routing::authorize;
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Expired, GroupWritten, Status, TryComplete, Wait};
-use crate::handlers::described::DescribedBytes;
+use crate::handlers::described::{DescribedBytes, Room, has_duplicate_partitions, has_duplicates};
 use crate::handlers::gather::Collector;
 use crate::handlers::subrequest::ShardResults;
 use crate::handlers::{
@@ -101,7 +100,7 @@ pub(crate) fn handle(
     if !request_cx.attempt.has_waited
         && let Ok(request) = request_cx.decode::<OffsetFetchRequest<'_>>()
         && request.require_stable
-        && request.groups.len() <= limits::REQUEST_ENTRIES_MAX
+        && request.groups.len() <= request_cx.entries_max
     {
         let mut remaining = 0;
         let single = (request_cx.to.version < FIRST_WITH_GROUPS).then_some(request.group_id);
@@ -137,7 +136,7 @@ fn fetch_offsets(
     });
     request_cx.check_entries(single + batched.sum::<usize>())?;
 
-    let mut remaining = described.room(cx);
+    let mut room = described.room(cx, repeats_entries(&request, version));
     let mut lookup = Lookup {
         version,
         require_stable: request.require_stable,
@@ -152,7 +151,7 @@ fn fetch_offsets(
             })
         });
         let requested = RequestedGroup { group: request.group_id, member_id: None, epoch: -1 };
-        lookup.add_group(&mut coordinator, cx, request_cx, requested, topics, &mut remaining);
+        lookup.add_group(&mut coordinator, cx, request_cx, requested, topics, &mut room);
     }
 
     for group in request.groups {
@@ -160,12 +159,27 @@ fn fetch_offsets(
             topics.iter().map(|it| RequestedTopic { name: it.name, id: it.topic_id, partitions: it.partition_indexes })
         });
         let requested = RequestedGroup { group: group.group_id, member_id: group.member_id, epoch: group.member_epoch };
-        lookup.add_group(&mut coordinator, cx, request_cx, requested, topics, &mut remaining);
+        lookup.add_group(&mut coordinator, cx, request_cx, requested, topics, &mut room);
     }
 
     let to = request_cx.to;
-    let weight = request_cx.body.remaining() * 2 + described.charge(cx, remaining);
+    let weight = request_cx.body.remaining() * 2 + described.charge(room);
     Ok(lookup.groups.respond_when_done(cx, weight, move |_, groups| respond(&to, &groups)))
+}
+
+/// Returns whether a request asks for a group, or for an offset, more than once.
+fn repeats_entries(request: &OffsetFetchRequest<'_>, version: i16) -> bool {
+    if version < FIRST_WITH_GROUPS {
+        return has_duplicate_partitions(
+            request.topics.into_iter().flatten().map(|it| (it.name, it.partition_indexes)),
+        );
+    }
+
+    let mut topic_lists = request.groups.iter().filter_map(|group| group.topics);
+    has_duplicates(request.groups.iter().map(|group| group.group_id))
+        || topic_lists.any(|topics| {
+            has_duplicate_partitions(topics.iter().map(|it| ((it.name, it.topic_id), it.partition_indexes)))
+        })
 }
 
 impl Lookup {
@@ -177,7 +191,7 @@ impl Lookup {
         request_cx: &RequestContext<'_>,
         RequestedGroup { group, member_id, epoch }: RequestedGroup<'_>,
         topics: Option<impl Iterator<Item = RequestedTopic<'a, P>>>,
-        remaining: &mut usize,
+        room: &mut Room,
     ) where
         P: IntoIterator<Item = i32>,
     {
@@ -194,6 +208,8 @@ impl Lookup {
             }),
             None => Err(LocateError::Rejected(ErrorCode::NOT_COORDINATOR)),
         });
+        let found = room.admit(cx, request_cx.session(), found);
+        let remaining = &mut room.remaining;
         self.groups.push(found, |location| {
             let check =
                 |index| coordinator.as_ref().map_or(Ok(()), |it| it.check_fetch(index, group, member_id, epoch));

@@ -13,6 +13,7 @@ use corelog_wire::api::describe_producers::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::handlers::described::has_duplicate_partitions;
 use crate::handlers::gather::Collector;
 use crate::handlers::subrequest::{ByTopic, Location, PerPartition, locate_any_replica};
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
@@ -38,7 +39,8 @@ pub(crate) fn handle(
     request_cx.check_entries(request.topics.len() + count)?;
 
     let mut partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count, mark_missing);
-    let mut remaining = services.described.room(cx);
+    let named = request.topics.iter().map(|topic| (topic.name, topic.partition_indexes));
+    let mut room = services.described.room(cx, has_duplicate_partitions(named));
     for topic in request.topics {
         let access = match topic_name::validate(topic.name) {
             Ok(_) => request_cx.authorize(cx, AclOperation::Read, Resource::Topic(topic.name)),
@@ -47,7 +49,7 @@ pub(crate) fn handle(
         for index in topic.partition_indexes {
             let found = access.and_then(|()| locate(cx, topic.name, index));
             let outcome = match found {
-                Ok(Location::Local(id)) => describe(cx.partitions.replica(id), &mut remaining),
+                Ok(Location::Local(id)) => describe(cx.partitions.replica(id), &mut room.remaining),
                 // Placeholder, replaced by the sub-response.
                 Ok(Location::Remote(_) | Location::NotLeader) => Ok(Vec::new()),
                 Err(error) => Err(error),
@@ -58,7 +60,7 @@ pub(crate) fn handle(
     }
 
     let to = request_cx.to;
-    let weight = size_of::<PartitionProducers>() * count + services.described.charge(cx, remaining);
+    let weight = size_of::<PartitionProducers>() * count + services.described.charge(room);
     Ok(partitions.respond_when_done(cx, weight, move |_, results| respond(to, &results)))
 }
 

@@ -4,6 +4,7 @@ use alloc::collections::BTreeMap;
 use alloc::format;
 
 use corelog_base::config::ScheduleConfig;
+use corelog_coordinator::schedule::target::DOWNSTREAM_MAX;
 use corelog_metadata::MetadataImage;
 use corelog_metadata::controller::{NewTopic, Rejection};
 use corelog_wire::error_code::ErrorCode;
@@ -27,16 +28,14 @@ pub(crate) fn check(
     target: &str,
     changed: &BTreeMap<&str, Option<&str>>,
 ) -> Result<(), Rejection> {
-    // The limit bounds the work for a request that creates thousands of schedules.
-    const CHAIN_MAX: usize = 32;
     let stored = |name: &str| ScheduleConfig::target_of(image.topic_by_name(name)?.configs());
     let mut chain =
         core::iter::successors(Some(target), |name| changed.get(name).copied().unwrap_or_else(|| stored(name)));
 
     let reason = if is_internal(topic) || is_internal(target) {
-        "an internal topic can be neither a schedule nor a target"
-    } else if chain.nth(CHAIN_MAX).is_some() {
-        "the targets would form a loop, or a chain of more than 32"
+        "an internal topic can be neither a schedule nor a target".into()
+    } else if chain.nth(DOWNSTREAM_MAX).is_some() {
+        format!("the targets would form a loop, or a chain of more than {DOWNSTREAM_MAX}")
     } else {
         return Ok(());
     };

@@ -13,6 +13,7 @@ use corelog_wire::api::describe_transactions::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
+use crate::handlers::described::has_duplicates;
 use crate::handlers::gather::Collector;
 use crate::handlers::subrequest::ShardResults;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
@@ -30,34 +31,31 @@ pub(crate) fn handle(
     request_cx.check_entries(request.transactional_ids.len())?;
 
     let mut ids = ShardResults::new(request_cx.is_subrequest, request.transactional_ids.len());
-    let mut remaining = services.described.room(cx);
+    let mut room = services.described.room(cx, has_duplicates(request.transactional_ids));
     for id in request.transactional_ids {
         let access = request_cx.authorize(cx, AclOperation::Describe, Resource::TransactionalId(id));
-        ids.push(
-            access
-                .map_err(LocateError::Rejected)
-                .and_then(|()| services.transactions.locate(&mut cx.for_coordinator(), id)),
-            |index| {
-                let state = index.and_then(|index| {
-                    let state =
-                        services.transactions.describe(index, id).ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)?;
-                    // Sizing a transaction costs almost as much as describing it.
-                    if remaining > 0 {
-                        remaining = remaining.saturating_sub(state.partitions.memory());
-                    }
-                    if remaining == 0 {
-                        return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
-                    }
-                    Ok(state.clone())
-                });
-                (id.into(), state)
-            },
-        );
+        let found = access
+            .map_err(LocateError::Rejected)
+            .and_then(|()| services.transactions.locate(&mut cx.for_coordinator(), id));
+        ids.push(room.admit(cx, request_cx.session(), found), |index| {
+            let state = index.and_then(|index| {
+                let state = services.transactions.describe(index, id).ok_or(ErrorCode::TRANSACTIONAL_ID_NOT_FOUND)?;
+                // Sizing a transaction costs almost as much as describing it.
+                if room.remaining > 0 {
+                    room.remaining = room.remaining.saturating_sub(state.partitions.memory());
+                }
+                if room.remaining == 0 {
+                    return Err(ErrorCode::UNKNOWN_SERVER_ERROR);
+                }
+                Ok(state.clone())
+            });
+            (id.into(), state)
+        });
     }
 
     let session = request_cx.session().clone();
     let to = request_cx.to;
-    let weight = request_cx.body.remaining() * 2 + services.described.charge(cx, remaining);
+    let weight = request_cx.body.remaining() * 2 + services.described.charge(room);
     Ok(ids.respond_when_done(cx, weight, move |cx, described| respond(cx, to, &session, &described)))
 }
 

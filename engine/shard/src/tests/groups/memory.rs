@@ -4,6 +4,7 @@ use alloc::format;
 
 use corelog_base::config::MEMORY_BYTES_MIN;
 use corelog_base::types::Principal;
+use corelog_wire::acl::{AclBinding, AclOperation, PatternType, Permission, ResourceType};
 
 use super::*;
 
@@ -78,9 +79,49 @@ fn repeated_group_is_described_within_the_limit() {
     for _ in 0..2 {
         let reply =
             host.round_trip(id, 5, &DescribeGroupsRequest { groups: (&["g0"; 30]).into(), ..Default::default() });
-        assert_eq!(reply.len() / 900_000, 9);
+        assert_eq!(reply.len() / 900_000, 1);
         host.tick();
     }
+}
+
+#[test]
+fn only_operators_describe_megabytes_at_once() {
+    let mut host = host_with(1, |config| {
+        config.set("corelog.memory.bytes", &(4 * MEMORY_BYTES_MIN).to_string()).unwrap();
+        config.set("corelog.journal.file.bytes", "4194304").unwrap();
+        config.set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer").unwrap();
+        config.set("super.users", "User:ANONYMOUS").unwrap();
+    });
+    let acl = AclBinding {
+        resource_type: ResourceType::Group,
+        pattern_type: PatternType::Prefixed,
+        name: "g".into(),
+        principal: "User:user".into(),
+        host: "*".into(),
+        operation: AclOperation::Describe,
+        permission: Permission::Allow,
+    };
+    host.propose(&[corelog_metadata::MetadataRecord::Acl(acl.into())]);
+    assert!((0..10).all(|number| assign_large(&mut host, number).is_none()));
+
+    let operator = host.open(1);
+    let user = host.open_as(2, Principal::User("user".into()));
+    let describe = |host: &mut TestBroker, id, groups: &[&str]| {
+        host.tick();
+        let reply = host.round_trip(id, 5, &DescribeGroupsRequest { groups: groups.into(), ..Default::default() });
+        let response: DescribeGroupsResponse<'_> = decode(ApiKey::DescribeGroups, 5, &reply);
+        response.groups.iter().map(|group| group.error_code).collect::<Vec<_>>()
+    };
+    let all = ["g0", "g1", "g2"];
+    let none = ErrorCode::NONE;
+    assert_eq!(describe(&mut host, operator, &all), [none; 3]);
+    assert_eq!(describe(&mut host, user, &all), [none, none, ErrorCode::COORDINATOR_LOAD_IN_PROGRESS]);
+    assert_eq!(describe(&mut host, user, &["g2"]), [none]);
+
+    // The memory limit applies to operators too.
+    host.config().memory.total = MEMORY_BYTES_MIN;
+    let errors = describe(&mut host, operator, &["g0", "g1", "g2", "g3", "g4", "g5", "g6", "g7", "g8", "g9"]);
+    assert_eq!(errors[8..], [none, ErrorCode::UNKNOWN_SERVER_ERROR]);
 }
 
 #[test]

@@ -332,3 +332,24 @@ fn group_and_subscription_configs_persist() {
         assert!(!host.image().resource_configs().contains_key(&subscription), "empty resource is removed");
     }
 }
+
+#[test]
+fn large_request_takes_turns_with_other_writes() {
+    let mut host = TestBroker::new();
+    host.create_topic("t", 1, &[]);
+    let [large, small] = [1, 2].map(|number| host.open(number));
+    let groups: Vec<String> = (0..600).chain([0]).map(|number| number.to_string()).collect();
+    let timeout = [("consumer.session.timeout.ms", SET_OPERATION, Some("50000"))];
+    let mut resources: Vec<_> = groups.iter().map(|group| (GROUP_RESOURCE, group.as_str(), &timeout[..])).collect();
+    resources.push((TOPIC_RESOURCE, "t", &[("retention.ms", SET_OPERATION, Some("1"))]));
+
+    send(&mut host, large, 1, false, &resources);
+    send(&mut host, small, 1, false, &[(TOPIC_RESOURCE, "t", &[("retention.ms", SET_OPERATION, Some("2"))])]);
+    assert_eq!(host.apply_metadata(), 599 + 2);
+    assert_eq!(config(&mut host, "t", "retention.ms").as_deref(), Some("1"), "the small request was applied first");
+
+    // A duplicate is found across turns.
+    let expected =
+        |name: &str| (name.to_string(), if name == "0" { ErrorCode::INVALID_REQUEST } else { ErrorCode::NONE });
+    assert!(results(&mut host, large, 1).into_iter().eq(resources.iter().map(|(_, name, _)| expected(name))));
+}

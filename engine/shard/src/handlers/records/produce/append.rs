@@ -4,6 +4,7 @@ use alloc::boxed::Box;
 
 use corelog_base::config::TopicConfig;
 use corelog_base::limits;
+use corelog_base::types::Principal;
 use corelog_metadata::TopicImage;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::{
@@ -165,6 +166,13 @@ fn append_batch(
         }
     } else if validated.producer_epoch > 0 && validated.base_sequence == 0 && !validated.is_transactional {
         epoch_bumps::report_duplicate(&mut cx.partitions, target.id, batch, cx.actions);
+    }
+
+    if validated.producer_id >= 0
+        && let user @ Principal::User(_) = &params.request_cx.session().principal
+        && let Err(error) = target.leader(cx).charge_producer(validated, user)
+    {
+        return result.with_append_error(error).with_log_start(cx, target.id);
     }
 
     let mut leader = target.leader(cx);

@@ -191,6 +191,7 @@ pub(crate) struct PendingBatch {
 enum Progress {
     Offloaded(JobHandle<Result<Inspected, BatchRejection>>),
     AwaitingCapacity(Inspected),
+    Refused,
 }
 
 impl PendingBatch {
@@ -203,18 +204,24 @@ impl PendingBatch {
         actions.extend(self.unsent.take().map(Action::Run));
     }
 
+    /// Cancels the job, so that the batch fails with a retriable error.
+    pub(crate) fn refuse(&mut self) {
+        self.unsent = None;
+        self.progress = Progress::Refused;
+    }
+
     /// Returns whether the inspection has a result.
     pub(crate) fn poll(&mut self) -> bool {
         match &mut self.progress {
             Progress::Offloaded(handle) => handle.poll(),
-            Progress::AwaitingCapacity(_) => true,
+            Progress::AwaitingCapacity(_) | Progress::Refused => true,
         }
     }
 
     /// Returns the log capacity that is known to be required, given the original batch size `len`.
     pub(super) fn bytes(&self, len: usize) -> usize {
         match &self.progress {
-            Progress::Offloaded(_) => 0,
+            Progress::Offloaded(_) | Progress::Refused => 0,
             Progress::AwaitingCapacity(inspected) => inspected.recompressed.as_ref().map_or(len, Vec::len),
         }
     }
@@ -227,6 +234,10 @@ impl PendingBatch {
         Some(match self.progress {
             Progress::Offloaded(handle) => handle.into_result(),
             Progress::AwaitingCapacity(inspected) => Ok(inspected),
+            Progress::Refused => {
+                let message = "Too many batches wait for their decompression; this one was not stored";
+                Err(BatchRejection::new(ErrorCode::REQUEST_TIMED_OUT, message))
+            }
         })
     }
 }

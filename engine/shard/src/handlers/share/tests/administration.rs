@@ -1,6 +1,7 @@
 //! Initialization, reset policies, offset administration and the share coordinator.
 
 use corelog_base::internal_topics::SHARE_STATE_TOPIC;
+use corelog_base::types::Principal;
 use corelog_wire::api::create_partitions::{CreatePartitionsRequest, CreatePartitionsTopic};
 use corelog_wire::api::delete_groups::{DeleteGroupsRequest, DeleteGroupsResponse};
 use corelog_wire::api::delete_share_group_offsets::*;
@@ -299,4 +300,26 @@ fn largest_group_is_refused_at_the_memory_limits() {
     f.produce(1);
     let mut small = f.member("small");
     assert!(!f.fetch(&mut small, &[]).is_empty());
+}
+
+#[test]
+fn user_with_many_groups_leaves_room_for_the_state_of_others() {
+    let mut f = Fixture::without_state(1, 128, &[], &[]);
+    f.host.config().memory.total = corelog_base::config::MEMORY_BYTES_MIN;
+    let mut create = |user: &str, number: u64, count| {
+        let group_id = &alloc::format!("{number:0>30000}");
+        let entry = |partition_index| AlterShareGroupOffsetsRequestPartition { partition_index, start_offset: 0 };
+        let partitions: Vec<_> = (0..count).map(entry).collect();
+        let topics = [AlterShareGroupOffsetsRequestTopic { topic_name: "t", partitions: (&partitions).into() }];
+        let connection = f.host.open_as(number, Principal::User(user.into()));
+        f.host.send(connection, 0, &AlterShareGroupOffsetsRequest { group_id, topics: (&topics).into() });
+        let reply = f.wait(connection, 60_000);
+        decode::<AlterShareGroupOffsetsResponse<'_>>(ApiKey::AlterShareGroupOffsets, 0, &reply).error_code.is_none()
+    };
+
+    // The limit holds 137 such states, and the reserve for groups another 34.
+    assert!(create("greedy", 1, 128));
+    assert!((2..6).all(|number| create("greedy", number, 8)));
+    assert!((6..20).any(|number| !create("greedy", number, 1)));
+    assert!(create("other", 20, 4));
 }

@@ -1,5 +1,6 @@
 //! Batches that are expensive or ambiguous to decode.
 
+use corelog_base::types::Principal;
 use corelog_wire::api::list_offsets::MAX_TIMESTAMP;
 use corelog_wire::record_batch::HEADER_LEN;
 
@@ -77,6 +78,55 @@ fn only_its_own_connection_waits_for_a_heavy_batch() {
             let outcomes = [fast, slow, slow].map(|id| outcome(&mut host, id));
             assert_eq!(outcomes, [0, 1, 1 + count].map(|offset| (ErrorCode::NONE, offset)), "{codec}");
             assert_eq!(host.jobs_run, 1);
+        }
+    }
+}
+
+#[test]
+fn principals_take_turns_on_the_worker_and_the_largest_is_refused_after_a_long_wait() {
+    let heavy = heavy_batch(0, KEYS);
+    for (shard, wait_ms, served) in [(0, 900, 5), (0, 1_000, 2), (1, 1_000, 2)] {
+        let mut host = TestBroker::with_shards(2, |config| config.memory.frames = 1);
+        host.create_topic("t", 1, &[]);
+        let mut send = |number, user: &str| {
+            let id = host.open_as(on_shard(shard, number), Principal::User(user.into()));
+            host.send_produce(id, "t", 1, &heavy);
+            host.tick();
+            id
+        };
+        let greedy = [1, 2, 3, 4, 5].map(|number| send(number, "greedy"));
+        let other = send(6, "other");
+        host.advance_ms(wait_ms);
+        host.commit();
+
+        assert_eq!(outcome(&mut host, other), (ErrorCode::NONE, 3));
+        let mut expected = [ErrorCode::REQUEST_TIMED_OUT; 5];
+        expected[..served].fill(ErrorCode::NONE);
+        assert_eq!(greedy.map(|id| outcome(&mut host, id).0), expected);
+        assert_eq!((stored(&mut host, "t").len(), host.jobs_run), (served + 1, served + 1));
+    }
+}
+
+#[test]
+fn batch_does_not_overtake_one_that_the_worker_refused() {
+    let batches = [idempotent_batch(Compression::None, 0, 700), idempotent_batch(Compression::None, 700, 1)];
+    for shard in 0..2 {
+        let mut host = TestBroker::with_shards(2, |config| config.memory.frames = 2 << 20);
+        host.create_topic("t", 1, &[("compression.type", "lz4")]);
+        let [first, second, id] = [1, 2, 3].map(|number| host.open(on_shard(shard, number)));
+        for other in [first, second] {
+            host.send_produce(other, "t", 1, &heavy_batch(0, KEYS));
+            host.tick();
+        }
+
+        for is_stored in [false, true] {
+            batches.iter().for_each(|batch| host.send_produce(id, "t", 1, batch));
+            host.advance_ms(1_000);
+            host.commit();
+            for _ in &batches {
+                let (error, _) = outcome(&mut host, id);
+                assert!(if is_stored { error.is_none() } else { error.is_retriable() }, "{error}");
+            }
         }
     }
 }
