@@ -19,8 +19,8 @@ use std::time::{Duration, Instant};
 use std::{io, thread};
 
 use corelog_base::config::{
-    BrokerConfig, ClusterIdError, ConfigError, Endpoint, LogDirSet, MEMORY_BYTES_MIN, NamedEndpoint, SegmentReads,
-    TlsRole,
+    BrokerConfig, ClusterIdError, ConfigError, Endpoint, LogDirSet, Loggers, MEMORY_BYTES_MIN, NamedEndpoint,
+    SegmentReads, TlsRole,
 };
 use corelog_base::io::Action;
 use corelog_base::limits::BATCH_BYTES_MAX;
@@ -71,6 +71,8 @@ pub type NewConsole = Box<dyn FnOnce(Access) -> Arc<dyn WebConsole> + Send + Syn
 pub struct BrokerOptions {
     /// The validated configuration.
     pub config: BrokerConfig,
+    /// The levels of the log filter, which clients can change.
+    pub loggers: Arc<Loggers>,
     /// Start even if acknowledged records are corrupt.
     pub accept_loss: bool,
     /// Adopt the directories if they are Kafka's.
@@ -231,7 +233,7 @@ pub fn run(mut options: BrokerOptions, stop: Stop, ready: impl FnOnce(&Ready)) -
         stop.run_interruptible(|| adoption.complete(&mut options.config))?;
     }
 
-    options.config.replacement_log_dirs = stop.run_interruptible(|| replacement::find_all(&options.config));
+    options.config.log_dirs.replacements = stop.run_interruptible(|| replacement::find_all(&options.config));
     cluster_id::load(&mut options.config)?;
     log_start(&options.config, resources.cores);
 
@@ -385,7 +387,7 @@ fn find_cluster(
 
     // Before recovery, which ties a new data directory to the cluster.
     if let Some(id) = known_cluster {
-        config.public_cluster_id(id)?;
+        config.cluster_id.public(id)?;
     }
     Ok(known_cluster)
 }
@@ -408,7 +410,7 @@ fn open_data_directory(
     stop: &Stop,
 ) -> Result<Recovered, BrokerError> {
     let config = &options.config;
-    let directory = Path::new(&config.data_dir);
+    let directory = Path::new(&config.log_dirs.data_dir);
     if !config.has_peers() {
         membership::found_alone(directory)?;
     }
@@ -442,19 +444,20 @@ fn serve(
     let Ports { clients, peers, tls, sasl, .. } = ports;
     let Recovered { mut machines, files, report, duration } = recovered;
     let config = &options.config;
-    let unusable = |error| BrokerError::Directory(PathBuf::from(&config.data_dir), error);
+    let unusable = |error| BrokerError::Directory(PathBuf::from(&config.log_dirs.data_dir), error);
 
     // Dynamic settings apply from the first client on.
     tls.apply_and_wait(machines[0].as_shard().expect("the shards come first").tls_listeners());
-    if let Some(admin) = &http.admin {
-        for shard in machines.iter_mut().filter_map(Machine::as_shard_mut) {
+    for shard in machines.iter_mut().filter_map(Machine::as_shard_mut) {
+        shard.set_loggers(Arc::clone(&options.loggers));
+        if let Some(admin) = &http.admin {
             shard.set_load_source(admin.load());
         }
     }
 
     let offline_log_dirs = report.offline_log_dirs;
     let mut watch = None;
-    if config.log_dir_count() > 1 {
+    if config.log_dirs.count() > 1 {
         watch = Some(LogDirWatch::start(config.clone(), &report, stop.handle()).map_err(unusable)?);
     }
 
@@ -531,7 +534,7 @@ fn log_start(config: &BrokerConfig, cores: u32) {
         version = %env!("CARGO_PKG_VERSION"),
         node_id = config.node_id,
         pid = std::process::id(),
-        log_dirs = %config.log_dirs().collect::<Vec<_>>().join(","),
+        log_dirs = %config.log_dirs.paths().collect::<Vec<_>>().join(","),
         cores,
         memory_bytes = config.memory.total,
         "starting Corelog"
@@ -625,7 +628,7 @@ fn reserve_listeners(config: &BrokerConfig) -> Result<Vec<Listener>, BrokerError
     let mut sockets = Vec::new();
     for NamedEndpoint { endpoint, .. } in config.listeners.iter() {
         let shares_port = config.listeners.is_port_shared(endpoint.port);
-        let socket = Listener::reserve(resolve(endpoint)?, config.socket_options, shares_port);
+        let socket = Listener::reserve(resolve(endpoint)?, config.network.socket_options, shares_port);
         sockets.push(socket.map_err(BrokerError::Listen)?);
     }
     Ok(sockets)
@@ -715,13 +718,13 @@ fn random_uuid() -> std::io::Result<[u8; 16]> {
 /// Returns the options of an ordinary start with one shard.
 fn start_options(config: &BrokerConfig, advertised: &[(String, u16)]) -> Result<StartOptions, BrokerError> {
     let no_random = |error| BrokerError::System("cannot read random numbers", error);
-    let directory = Path::new(&config.data_dir);
+    let directory = Path::new(&config.log_dirs.data_dir);
     let initial_voters = membership::read_initial_voters(directory);
     Ok(StartOptions {
         now: clock::now(),
         seed: u64::from_ne_bytes(random().map_err(no_random)?),
         entropy: random().map_err(no_random)?,
-        cluster_id: config.new_cluster_id(random_uuid().map_err(no_random)?).0,
+        cluster_id: config.cluster_id.generate(random_uuid().map_err(no_random)?).0,
         directory_id: random_uuid().map_err(no_random)?,
         advertised: advertised.to_vec(),
         shards: 1,
@@ -751,22 +754,23 @@ fn recover(
 
     let deadline = Instant::now() + LOCK_WAIT;
     let unusable = |error| BrokerError::Directory(directory.to_owned(), error);
-    let count = options.config.log_dir_count();
+    let count = options.config.log_dirs.count();
     loop {
         let disk =
-            DirectDisk::open(directory).and_then(|disk| disk.with_log_dirs(count, options.config.offline_log_dirs));
+            DirectDisk::open(directory).and_then(|disk| disk.with_log_dirs(count, options.config.log_dirs.offline));
         let mut disk = disk.map_err(unusable)?;
         start.now = clock::now();
         let mut config = options.config.clone();
         config.journal.backlog_files_max = limits::descriptors_for_backlog(limits::raise_open_files()) as usize;
-        if !config.log_dirs().all(|dir| is_on_file_system_of(Path::new(dir), directory)) || !disk.has_reliable_syncfs()
+        if !config.log_dirs.paths().all(|dir| is_on_file_system_of(Path::new(dir), directory))
+            || !disk.has_reliable_syncfs()
         {
             // Sync each file separately instead.
             config.syncfs_partitions_min = usize::MAX;
         }
         match recovery::start_node(&mut disk, config, &start) {
             Ok((shards, report)) => {
-                if report.offline_log_dirs != options.config.offline_log_dirs {
+                if report.offline_log_dirs != options.config.log_dirs.offline {
                     disk = disk.with_log_dirs(count, report.offline_log_dirs).map_err(unusable)?;
                 }
                 return Ok((shards, report, disk.into_files()));
@@ -818,18 +822,18 @@ fn advertised(config: &BrokerConfig, sockets: &[Listener]) -> Result<Vec<(String
 fn reactor_config(config: &BrokerConfig, cores: u32) -> ReactorConfig {
     let per_shard = config.clone().for_shard(cores).memory;
     let quota = ConnectionQuota::default();
-    quota.set(&config.connections);
+    quota.set(&config.network.connections);
     let controller = config.controller_listener().map(|id| config.listeners.get(id));
     ReactorConfig {
-        request_bytes_max: config.request_bytes_max,
-        frame_memory_bytes: config.queued_request_bytes_max() as usize,
+        request_bytes_max: config.network.request_bytes_max,
+        frame_memory_bytes: config.network.queued_bytes_max as usize,
         connections: ConnectionLimits {
             unsent_pressure_bytes: (per_shard.reads / 2) as usize,
             unfinished_bytes_max: (config.memory.frames / 4 / u64::from(cores)) as usize,
             // Independent of this node's settings, because a follower must store whatever its leader has accepted.
             peer_frame_bytes_max: BATCH_BYTES_MAX + PEER_FRAME_OVERHEAD_BYTES,
             unsent_bytes_max: BATCH_BYTES_MAX + ConnectionLimits::default().unsent_bytes_max,
-            idle_us: config.connections_idle_ms_max.map_or(u64::MAX, |ms| ms.saturating_mul(1_000)),
+            idle_us: config.network.idle_ms_max.map_or(u64::MAX, |ms| ms.saturating_mul(1_000)),
             ..ConnectionLimits::default()
         },
         // Bounded by the quota and the open file limit instead.

@@ -158,13 +158,14 @@ pub fn load_with_environment(
         }
         config.set(key, value).map_err(LoadError::Setting)?;
     }
-    if config.explicit(MEMORY_KEY).is_none()
+    if config.values.explicit(MEMORY_KEY).is_none()
         && let Some(machine) = machine_memory()
     {
         let memory = (machine / 4).clamp(DEFAULT_MEMORY_MIN, DEFAULT_MEMORY_MAX).min(budget_max(machine));
         config.set(MEMORY_KEY, &memory.to_string()).map_err(LoadError::Setting)?;
     }
-    config.apply_metadata_log_dir(|dir| superblock::PATHS.iter().any(|name| Path::new(dir).join(name).exists()));
+    let has_data = |dir: &str| superblock::PATHS.iter().any(|name| Path::new(dir).join(name).exists());
+    config.log_dirs.apply_metadata_log_dir(&config.values, has_data);
     load_jaas_file(&mut config, environment)?;
     bitnami::apply(&mut config, environment)?;
     config.validate().map_err(LoadError::Validation)?;
@@ -193,7 +194,7 @@ fn load_jaas_file(config: &mut BrokerConfig, environment: &Environment) -> Resul
         return Ok(());
     }
 
-    let Some(path) = config.explicit(JAAS_FILE_KEY).or(option) else { return Ok(()) };
+    let Some(path) = config.values.explicit(JAAS_FILE_KEY).or(option) else { return Ok(()) };
     config.sasl.set_jaas_file(&read_text(Path::new(&path))?).map_err(|error| {
         LoadError::Validation(ConfigError { key: JAAS_FILE_KEY.to_owned(), kind: format!("{path}: {error}").into() })
     })
@@ -219,8 +220,8 @@ fn merged_settings(file: Option<&Path>, environment: &Environment) -> Result<Vec
 /// Returns the listeners of a configuration that sets only `advertised.listeners`. The container images bind every
 /// advertised port. A file gets Kafka's default if it advertises an address that the loopback default cannot serve.
 fn implied_listeners(config: &BrokerConfig, origin: &Origin) -> Option<String> {
-    let advertised = config.explicit("advertised.listeners")?;
-    if config.explicit("listeners").is_some() {
+    let advertised = config.values.explicit("advertised.listeners")?;
+    if config.values.explicit("listeners").is_some() {
         return None;
     }
 
@@ -298,6 +299,8 @@ pub fn machine_memory() -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use corelog_base::config::{InitialCredential, SaslListener, TlsSettings};
+
     use std::io::Write;
 
     use super::*;
@@ -312,7 +315,7 @@ mod tests {
     fn command_line_overrides_file() {
         let file = file("num.partitions=3\nnode.id=5\n");
         let config = load(Some(file.path()), &[("num.partitions".into(), "7".into())], &[]).unwrap();
-        assert_eq!((config.num_partitions, config.node_id), (7, 5));
+        assert_eq!((config.topics.num_partitions, config.node_id), (7, 5));
     }
 
     #[test]
@@ -353,7 +356,7 @@ mod tests {
             config.listeners.advertised("PLAINTEXT").map(ToString::to_string).as_deref(),
             Some("localhost:9092")
         );
-        assert_eq!(config.data_dir, "/tmp/kraft-combined-logs");
+        assert_eq!(config.log_dirs.data_dir, "/tmp/kraft-combined-logs");
         assert!(config.unused().any(|key| key == "num.io.threads"));
     }
 
@@ -408,12 +411,12 @@ mod tests {
                 @_PORT=tcp://10.0.0.1:9093 @_PORT_9093_TCP=tcp://10.0.0.1:9093 @_PORT_9093_TCP_ADDR=10.0.0.1 \
                 @_PORT_9093_TCP_PORT=9093 @_PORT_9093_TCP_PROTO=tcp @_NAME=/app/kafka @_ENV_KAFKA_SSL_X=1";
             let (config, unknown) = loaded("", &(variables.replace('@', service) + " KAFKA_NUM_PARTITIONS=3")).unwrap();
-            assert_eq!((config.num_partitions, unknown), (3, Vec::new()), "{service}");
+            assert_eq!((config.topics.num_partitions, unknown), (3, Vec::new()), "{service}");
         }
 
         // These only resemble links.
         let (config, _) = loaded("", "KAFKA_PORT=tcp://a:1 KAFKA_SASL_KERBEROS_SERVICE_NAME=kafka").unwrap();
-        assert_eq!(config.explicit("sasl.kerberos.service.name").unwrap(), "kafka");
+        assert_eq!(config.values.explicit("sasl.kerberos.service.name").unwrap(), "kafka");
         assert!(loaded("", "KAFKA_SSL_PORT=9093").is_err());
     }
 
@@ -421,13 +424,13 @@ mod tests {
     fn format_variables_are_applied() {
         for name in ["CLUSTER_ID", "KAFKA_CLUSTER_ID", "KAFKA_KRAFT_CLUSTER_ID"] {
             let (config, unknown) = loaded("", &format!("{name}=orders")).unwrap();
-            assert_eq!((config.chosen_cluster_id().unwrap(), unknown), ("orders".to_owned(), Vec::new()));
+            assert_eq!((config.cluster_id.chosen.clone().unwrap(), unknown), ("orders".to_owned(), Vec::new()));
             let (config, _) = loaded("corelog.cluster.id=file", &format!("{name}=")).unwrap();
-            assert_eq!(config.chosen_cluster_id().unwrap(), "file");
+            assert_eq!(config.cluster_id.chosen.clone().unwrap(), "file");
         }
 
         let (config, _) = loaded("", "KAFKA_INITIAL_CONTROLLERS=1@a:9093:bcdefghijklmnopqrstuvw,2@[::1]:9093").unwrap();
-        assert_eq!(config.explicit("controller.quorum.voters").unwrap(), "1@a:9093,2@[::1]:9093");
+        assert_eq!(config.values.explicit("controller.quorum.voters").unwrap(), "1@a:9093,2@[::1]:9093");
     }
 
     #[test]
@@ -445,19 +448,19 @@ mod tests {
         let (config, unknown) = loaded("", &variables).unwrap();
         assert_eq!(unknown, Vec::<String>::new());
 
-        let listeners = config.sasl_listeners().unwrap();
+        let listeners = SaslListener::all(&config).unwrap();
         let plain_users = |index: usize| listeners[index].clone().unwrap().plain_users.into_keys().collect::<Vec<_>>();
         assert_eq!(plain_users(0), ["alice", "bob", "user"]);
         assert_eq!(plain_users(1), ["alice", "bob"]);
         let scram: Vec<_> =
-            config.initial_credentials().iter().map(|it| format!("{} {:?}", it.user, it.hash)).collect();
+            InitialCredential::all(&config).iter().map(|it| format!("{} {:?}", it.user, it.hash)).collect();
         assert_eq!(scram, ["alice Sha256", "alice Sha512", "bob Sha256", "bob Sha512", "user Sha512"]);
 
-        let jaas = config.mechanism_value("CONTROLLER", "PLAIN", "sasl.jaas.config").unwrap();
+        let jaas = config.values.mechanism_value("CONTROLLER", "PLAIN", "sasl.jaas.config").unwrap();
         let options = corelog_wire::sasl::jaas::parse_module(jaas.text()).unwrap().options;
         assert_eq!([&options["username"], &options["user_controller_user"]], ["controller_user", "c\"c"]);
 
-        let tls = &config.tls_listeners()[0].values;
+        let tls = &TlsSettings::all(&config)[0].values;
         let values = ["ssl.client.auth", "ssl.keystore.location", "ssl.keystore.password"].map(|key| tls[key].as_str());
         assert_eq!(values, ["requested", "/own.jks", "p"]);
 
@@ -469,9 +472,9 @@ mod tests {
     fn bitnami_requires_client_certificates_by_default() {
         let variables = "KAFKA_CFG_LISTENERS=SSL://:1 KAFKA_CFG_INTER_BROKER_LISTENER_NAME=SSL KAFKA_TLS_TYPE=JKS";
         let (config, _) = loaded("", variables).unwrap();
-        assert_eq!(config.tls_listeners()[0].values["ssl.client.auth"], "required");
+        assert_eq!(TlsSettings::all(&config)[0].values["ssl.client.auth"], "required");
         let (config, _) = loaded("", &format!("{variables} KAFKA_TLS_CLIENT_AUTH=none")).unwrap();
-        assert_eq!(config.tls_listeners()[0].values["ssl.client.auth"], "none");
+        assert_eq!(TlsSettings::all(&config)[0].values["ssl.client.auth"], "none");
     }
 
     #[test]
@@ -487,7 +490,7 @@ mod tests {
             (format!("log.dirs={used}\nprocess.roles=controller"), used, true),
         ] {
             let (config, _) = loaded(&format!("metadata.log.dir=/m\n{text}"), "").unwrap();
-            assert_eq!(config.log_dirs().collect::<Vec<_>>().join(","), expected);
+            assert_eq!(config.log_dirs.paths().collect::<Vec<_>>().join(","), expected);
             assert_eq!(config.unused().any(|key| key == "metadata.log.dir"), is_unused, "{text}");
         }
     }
@@ -562,7 +565,7 @@ mod tests {
         let mut file = file("node.id=5\n");
         file.write_all(b"# f\xfcr M\xfcnchen\nnum.partitions=3\n").unwrap();
         let config = load(Some(file.path()), &[], &[]).unwrap();
-        assert_eq!((config.node_id, config.num_partitions), (5, 3));
+        assert_eq!((config.node_id, config.topics.num_partitions), (5, 3));
         for bytes in [b"f\xfcr", "für".as_bytes()] {
             assert_eq!(decode(bytes.to_vec()), "für");
         }

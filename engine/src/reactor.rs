@@ -469,7 +469,7 @@ impl<D: StateMachine> Reactor<D> {
             ring_enters: self.ring.enters(),
             io_backend: self.ring.features().backend,
             ring_in_flight: self.ring.in_flight() as u64,
-            ring_backlog: self.ring.overflow() as u64,
+            ring_overflow: self.ring.overflow() as u64,
             connections: self.connections.clients() as u64,
             listeners: self.connections.per_listener.clone(),
             frames_waiting: self.connections.frames_waiting() as u64,

@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, Sender, SyncSender};
 use std::{io, thread};
 
-use corelog_base::config::{BrokerConfig, ConfigError};
+use corelog_base::config::{BrokerConfig, ConfigError, SaslListener};
 use corelog_base::io::{Verification, Verified};
 use corelog_base::types::{ConnectionId, ListenerId};
 pub use jwt::verify;
@@ -92,7 +92,7 @@ impl Sasl {
     /// # Errors
     /// See [`SaslError`]. An unreachable JWKS endpoint is no error: tokens are refused until it responds.
     pub fn start(config: &BrokerConfig) -> Result<Self, SaslError> {
-        let listeners = config.sasl_listeners()?;
+        let listeners = SaslListener::all(config)?;
         let frame_bytes_max = listeners.iter().map(|it| Some(it.as_ref()?.frame_bytes_max)).collect();
         if listeners.iter().all(Option::is_none) {
             return Ok(Self::default());

@@ -94,7 +94,7 @@ impl<'a> KafkaNode<'a> {
                 return Err(Error::blocked(format!("{dir} belongs to node {}, not {}", found.node_id, config.node_id)));
             }
             if found.cluster_id != first.cluster_id
-                || config.chosen_cluster_id().is_some_and(|id| id != found.cluster_id)
+                || config.cluster_id.chosen.as_deref().is_some_and(|id| id != found.cluster_id)
             {
                 return Err(Error::blocked(format!("{dir} belongs to another cluster, {}", found.cluster_id)));
             }
@@ -402,7 +402,7 @@ pub fn adopt_cluster_id(config: &mut BrokerConfig, decision: &Decision) -> Resul
 
     let [mut random, founding] = decision.random;
     random[0] &= 0x7f;
-    Ok((config.new_cluster_id(random), u128::from_be_bytes(founding)))
+    Ok((config.cluster_id.generate(random), u128::from_be_bytes(founding)))
 }
 
 /// Writes the superblock, the metadata and the checkpoints to the data directory `disk`, between [`Plan::set_aside`] and

@@ -48,7 +48,7 @@ pub struct Report {
 impl Report {
     /// Returns the report of a node without logs.
     pub(crate) fn new(config: &BrokerConfig, directory_id: [u8; 16], position: Position) -> Self {
-        let names = config.explicit("controller.listener.names").unwrap_or_default();
+        let names = config.values.explicit("controller.listener.names").unwrap_or_default();
         let listener = names.split(',').next().unwrap_or_default().trim().to_uppercase();
         let address = if config.is_controller() { config.control_address() } else { None };
         Self {

@@ -54,7 +54,7 @@ pub(crate) fn check(
         findings.changes.push(format!("these settings have no effect: {}", unused.join(", ")));
     }
     if cluster.is_kafka_3()
-        && file.explicit(TIMESTAMP_LIMIT_KEY).is_none()
+        && file.values.explicit(TIMESTAMP_LIMIT_KEY).is_none()
         && dynamic_value(TIMESTAMP_LIMIT_KEY).is_none()
     {
         findings.changes.push(format!(
@@ -70,8 +70,8 @@ pub(crate) fn check(
 fn has_value(file: &BrokerConfig, key: &str, value: &str) -> bool {
     let mut changed = file.clone();
     changed.set(key, value).is_ok()
-        && changed.explicit(key) == file.explicit(key)
-        && changed.prefixed_value(key) == file.prefixed_value(key)
+        && changed.values.explicit(key) == file.values.explicit(key)
+        && changed.values.prefixed_value(key) == file.values.prefixed_value(key)
 }
 
 /// Drops the configs that [`check`] announces as lost. With one of them, every later change of its broker or topic would be refused.

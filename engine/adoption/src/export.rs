@@ -176,7 +176,7 @@ impl<'a> CorelogNode<'a> {
         target: Option<KafkaVersion>,
     ) -> Result<Findings, Error> {
         // With the same shard count, the records stay in the journals and take no memory in the overlay.
-        let mut overlay = Overlay::new(host, &config.log_dirs().collect::<Vec<_>>())?;
+        let mut overlay = Overlay::new(host, &config.log_dirs.paths().collect::<Vec<_>>())?;
         let node = Self::recover(&mut overlay, config, directories, options, target, |shards| shards)?;
         node.check(&mut Files::new(host))
     }
@@ -192,7 +192,7 @@ impl<'a> CorelogNode<'a> {
         let superblock =
             Superblock::read(disk, &mut Ids::of_shard(NO_SHARD)).map_err(|error| Error::Storage(start_error(error)))?;
         let Some(superblock) = superblock else {
-            return Err(Error::blocked(format!("{} is not a data directory of Corelog", config.data_dir)));
+            return Err(Error::blocked(format!("{} is not a data directory of Corelog", config.log_dirs.data_dir)));
         };
 
         options.shards = next_shards(superblock.contents().shards);
@@ -213,13 +213,13 @@ impl<'a> CorelogNode<'a> {
             blockers
                 .push("a replica is moving between log directories; run the node until that is complete".to_owned());
         }
-        if config.explicit("controller.listener.names").is_none() {
+        if config.values.explicit("controller.listener.names").is_none() {
             blockers.push(
                 "the configuration lacks controller.listener.names, so it is not one that Kafka starts with".to_owned(),
             );
         }
 
-        let dirs: Vec<&str> = config.log_dirs().collect();
+        let dirs: Vec<&str> = config.log_dirs.paths().collect();
         let files = &mut Files::new(disk);
         let mut logs = Vec::new();
         let mut is_written_back = true;
@@ -276,8 +276,10 @@ impl<'a> CorelogNode<'a> {
 
         // The other nodes fetch the snapshot from the voters.
         if self.config.is_controller() {
-            let snapshot =
-                snapshot(&decision, self.config.explicit("controller.quorum.voters").is_none_or(|it| it.is_empty()))?;
+            let snapshot = snapshot(
+                &decision,
+                self.config.values.explicit("controller.quorum.voters").is_none_or(|it| it.is_empty()),
+            )?;
             let dir = join(&self.directories.metadata, kraft::DIR);
             let path = join(&dir, snapshot.file_name());
             arrange.extend([Operation::CreateDir(dir), Operation::Write(path, snapshot.encode())]);

@@ -32,8 +32,8 @@ pub struct Directories {
 impl Directories {
     /// Returns the directories that Kafka uses with this configuration.
     pub fn of(config: &BrokerConfig) -> Self {
-        let logs: Vec<String> = config.log_dirs().map(|dir| dir.trim_end_matches('/').to_owned()).collect();
-        let explicit = config.explicit("metadata.log.dir").filter(|dir| !dir.is_empty());
+        let logs: Vec<String> = config.log_dirs.paths().map(|dir| dir.trim_end_matches('/').to_owned()).collect();
+        let explicit = config.values.explicit("metadata.log.dir").filter(|dir| !dir.is_empty());
         let metadata = explicit.map_or_else(|| logs[0].clone(), |dir| dir.trim_end_matches('/').to_owned());
         Self { logs, metadata }
     }

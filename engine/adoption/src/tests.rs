@@ -119,7 +119,7 @@ fn the_dynamic_trust_store_is_the_one_to_check() {
     let key = "listener.name.ssl.ssl.truststore.location";
     let (config, findings) = check_dynamic(&[(key, "old.jks")], key, "new.jks");
     assert!(findings.blockers.is_empty());
-    assert_eq!(config.prefixed_value(key).unwrap().to_string(), "new.jks");
+    assert_eq!(config.values.prefixed_value(key).unwrap().to_string(), "new.jks");
 }
 
 /// The servers of nodes 1 to 4, whose ports are their ids. A node that waits a thousand times gives up.

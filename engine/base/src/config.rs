@@ -34,20 +34,19 @@ mod overrides;
 mod topic;
 
 pub use broker::{
-    AuthorizerConfig, BROKER_KEYS, BalancerMode, BrokerConfig, CleanerConfig, ClusterConfig, ConnectionBounds,
-    Endpoint, JAAS_FILE_KEY, JournalConfig, KerberosConfig, Listeners, NamedEndpoint, OAuthConfig, ReplicationConfig,
-    SaslConfig, SaslListener, ScrubConfig, Secret, SecurityProtocol, SegmentReads, ServicesConfig, ShareConfig,
-    TlsRole, TlsSettings, TransactionsConfig, WriteBackPolicy, broker_list_default, is_ignored, is_tls_store_key,
-    tolerates_unknown,
+    AuthorizerConfig, BROKER_KEYS, BalancerMode, BrokerConfig, BrokerValues, CLUSTER_ID_KEY, CleanerConfig,
+    ClusterConfig, ClusterIdConfig, ClusterIdError, ConnectionBounds, ControllerDefaults, Endpoint, FetchConfig,
+    INITIAL_USERS_KEY, InitialCredential, InternalListeners, JAAS_FILE_KEY, JournalConfig, KerberosConfig,
+    ListenerBounds, Listeners, LogDirSet, LogDirsConfig, NamedEndpoint, NetworkConfig, NodeLogin, OAuthConfig,
+    ProducersConfig, QuotasConfig, RemoteConfig, RemoteQuota, ReplicationConfig, SaslConfig, SaslListener,
+    ScramPassword, ScrubConfig, Secret, SecurityProtocol, SegmentReads, ServicesConfig, ShareConfig, SocketOptions,
+    TlsRole, TlsSettings, TopicsConfig, TransactionsConfig, WriteBackPolicy, authenticates, broker_facts,
+    broker_list_default, internal_replication_factors, is_ignored, is_tls_store_key, tolerates_unknown,
 };
-pub use broker::{
-    CLUSTER_ID_KEY, ClusterIdError, INITIAL_USERS_KEY, InitialCredential, ListenerBounds, ScramPassword, SocketOptions,
-};
-pub use broker::{ControllerDefaults, InternalListeners, LogDirSet, NodeLogin, RemoteConfig, RemoteQuota};
 pub use client_metrics::{ClientMetricsConfig, MatchField, client_metrics_list_default};
 pub use description::{
     ConfigDescription, ConfigSynonym, describe_broker, describe_client_metrics, describe_cluster, describe_group,
-    describe_topic, described_topic_keys,
+    describe_topic, described_topic_keys, value_at,
 };
 pub use error::{ConfigError, ConfigErrorKind, Hint};
 pub use group::{

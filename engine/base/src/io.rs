@@ -194,7 +194,7 @@ pub struct PeerAccess {
 /// New settings for the TLS listeners.
 #[derive(Debug)]
 pub struct TlsUpdate {
-    /// Every TLS listener, as from [`BrokerConfig::tls_listeners`](crate::config::BrokerConfig::tls_listeners).
+    /// Every TLS listener, as from [`TlsSettings::all`](crate::config::TlsSettings::all).
     pub listeners: Vec<TlsSettings>,
     /// If present, the settings are only validated, and [`Event::TlsChecked`] follows.
     pub check: Option<TlsCheckId>,

@@ -14,7 +14,7 @@ mod window;
 pub use cluster::{BrokerState, ClusterStats, ElectionCounts};
 pub use commits::CommitStats;
 use corelog_wire::record_batch::InvalidRecords;
-pub use histogram::{BUCKETS, Histogram};
+pub use histogram::Histogram;
 pub use load::LoadSource;
 pub use requests::{ApiStats, Received, RequestStats, VERSIONS_MAX};
 pub use snapshot::{

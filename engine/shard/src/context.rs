@@ -1,9 +1,10 @@
 //! The shard state that handlers and the server borrow while processing an event.
 
 use alloc::string::String;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
-use corelog_base::config::BrokerConfig;
+use corelog_base::config::{BrokerConfig, Loggers};
 use corelog_base::io::{Action, LogLevel};
 use corelog_base::types::{Now, Session, ShardId, ShardTopology};
 use corelog_control::metadata::Metadata;
@@ -38,6 +39,7 @@ pub(crate) struct Context<'a> {
     /// `None` if ACLs are not enforced.
     pub(crate) authorizer: Option<&'a Authorizer>,
     pub(crate) audit: &'a AuditLog,
+    pub(crate) loggers: &'a Arc<Loggers>,
     pub(crate) config: &'a BrokerConfig,
     /// Reusable buffer for encoding responses.
     pub(crate) response_memory: &'a mut FrameBuffer,

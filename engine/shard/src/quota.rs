@@ -106,8 +106,8 @@ impl Quotas {
         let mut quotas = Self {
             rules: Rules::default(),
             version: 1,
-            windows: windows(config.quota_windows),
-            mutation_windows: windows(config.mutation_quota_windows),
+            windows: windows(config.quotas.client_windows),
+            mutation_windows: windows(config.quotas.mutation_windows),
             clients: Vec::new(),
             free: Vec::new(),
             names: BTreeMap::new(),

@@ -771,7 +771,7 @@ impl KafkaServer {
                     // A producer that keeps writing to one other shard is cheaper to serve there.
                     if let Delayed::Produce(produce) = &operation
                         && let Some(owner) = produce.remote_owner()
-                        && connection.affinity.record_forwarded(owner, env.cx.config.connection_move_requests)
+                        && connection.affinity.record_forwarded(owner, env.cx.config.network.move_requests)
                     {
                         self.moves.propose(env, id.connection, registrations.shards[0], self.connections.len());
                     }

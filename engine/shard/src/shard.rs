@@ -14,12 +14,13 @@ mod stats;
 mod tiering;
 
 use alloc::format;
+use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use apply_metadata::ip_rates;
 use balance::Balance;
 use bytes::Bytes;
-use corelog_base::config::{BrokerConfig, ConnectionBounds};
+use corelog_base::config::{BrokerConfig, ConnectionBounds, Loggers, TlsSettings};
 use corelog_base::io::{Action, CommitPhase, IoError, OpId, OpOwner, TlsUpdate};
 use corelog_base::types::{Instant, Micros, Now, Session, ShardId, ShardTopology};
 use corelog_control::message::ControlMessage;
@@ -79,6 +80,7 @@ pub struct Shard {
     quotas: Quotas,
     authorizer: Option<Authorizer>,
     audit: AuditLog,
+    loggers: Arc<Loggers>,
     /// Reusable buffer for encoding responses.
     response_memory: FrameBuffer,
     shutdown: Shutdown,
@@ -126,6 +128,7 @@ impl Shard {
         Self {
             authorizer: Authorizer::new(&config.authorizer),
             audit: AuditLog::default(),
+            loggers: Arc::default(),
             topology,
             config,
             node,
@@ -186,9 +189,14 @@ impl Shard {
         (&mut self.server, &mut self.logs, &mut self.metadata, &mut self.config)
     }
 
+    /// Sets the log levels of the process, which clients describe and change through this shard (KIP-412).
+    pub fn set_loggers(&mut self, loggers: Arc<Loggers>) {
+        self.loggers = loggers;
+    }
+
     /// Returns the effective settings of the node's TLS listeners.
-    pub fn tls_listeners(&self) -> Vec<corelog_base::config::TlsSettings> {
-        self.config.tls_listeners()
+    pub fn tls_listeners(&self) -> Vec<TlsSettings> {
+        TlsSettings::all(&self.config)
     }
 
     /// Processes one event and appends the resulting actions. Does bounded work and never blocks.
@@ -357,9 +365,10 @@ impl Shard {
     /// Passes the connection limits and TLS settings, which are node-wide, to the reactor.
     fn send_listener_settings(&self, actions: &mut Vec<Action>) {
         let ip_rates = ip_rates(self.metadata.image());
-        actions.push(Action::LimitConnections(ConnectionBounds { ip_rates, ..self.config.connections.clone() }));
+        actions
+            .push(Action::LimitConnections(ConnectionBounds { ip_rates, ..self.config.network.connections.clone() }));
 
-        let listeners = self.config.tls_listeners();
+        let listeners = TlsSettings::all(&self.config);
         if !listeners.is_empty() {
             actions.push(Action::LoadTls(TlsUpdate { listeners, check: None }.into()));
         }
@@ -422,6 +431,7 @@ impl Shard {
             quotas: &mut self.quotas,
             authorizer: self.authorizer.as_ref(),
             audit: &self.audit,
+            loggers: &self.loggers,
             config: &self.config,
             response_memory: &mut self.response_memory,
             actions,

@@ -2,7 +2,7 @@
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 
-use corelog_base::config::{BrokerConfig, TlsRole};
+use corelog_base::config::{BrokerConfig, SaslListener, TlsRole, TlsSettings};
 use corelog_base::types::ListenerId;
 use corelog_http::{Access, Listener, TlsSource};
 
@@ -18,8 +18,8 @@ pub(crate) fn select(
     advertised: &[(String, u16)],
     tls: &TlsService,
 ) -> (Access, Option<TlsListener>) {
-    let tls_settings = config.tls_listeners();
-    let sasl = config.sasl_listeners().expect("the configuration is valid");
+    let tls_settings = TlsSettings::all(config);
+    let sasl = SaslListener::all(config).expect("the configuration is valid");
     let client_auth = |index: usize| {
         let settings = tls_settings.iter().find(|it| it.role == TlsRole::Client(ListenerId(index as u8)));
         settings.and_then(|it| it.values.get("ssl.client.auth")).map_or("none", String::as_str)
@@ -34,8 +34,10 @@ pub(crate) fn select(
         Listener { advertised: advertised[index].clone(), socket, tls }
     };
     // The other nodes are most likely to be reachable on the inter-broker listener.
-    let inter_broker =
-        config.explicit("inter.broker.listener.name").or(config.explicit("security.inter.broker.protocol"));
+    let inter_broker = config
+        .values
+        .explicit("inter.broker.listener.name")
+        .or(config.values.explicit("security.inter.broker.protocol"));
     let inter_broker = inter_broker.unwrap_or("PLAINTEXT".into());
     let mut order: Vec<_> = (0..bound.len()).collect();
     order.sort_by_key(|index| !config.listeners.get(ListenerId(*index as u8)).name.eq_ignore_ascii_case(&inter_broker));

@@ -13,11 +13,11 @@ const FILE: &str = "cluster.id";
 
 /// Sets the cluster id of `config` from the data directory, unless it has one.
 pub(super) fn load(config: &mut BrokerConfig) -> Result<(), BrokerError> {
-    if config.chosen_cluster_id().is_some() {
+    if config.cluster_id.chosen.is_some() {
         return Ok(());
     }
 
-    let path = Path::new(&config.data_dir).join(FILE);
+    let path = Path::new(&config.log_dirs.data_dir).join(FILE);
     let loaded = match std::fs::read_to_string(&path) {
         Ok(text) => config.set(CLUSTER_ID_KEY, &text).map_err(io::Error::other),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -28,7 +28,7 @@ pub(super) fn load(config: &mut BrokerConfig) -> Result<(), BrokerError> {
 
 /// Stores the chosen id if it is the cluster's, which is `actual`, and otherwise warns that it has no effect.
 pub(super) fn store(config: &BrokerConfig, actual: &str) -> Result<(), BrokerError> {
-    let Some(chosen) = config.chosen_cluster_id() else { return Ok(()) };
+    let Some(chosen) = config.cluster_id.chosen.clone() else { return Ok(()) };
     if chosen != actual {
         tracing::warn!(
             "ignoring the cluster id {chosen}: the cluster was founded without it, and keeps the id {actual}"
@@ -36,7 +36,7 @@ pub(super) fn store(config: &BrokerConfig, actual: &str) -> Result<(), BrokerErr
         return Ok(());
     }
 
-    let directory = Path::new(&config.data_dir);
+    let directory = Path::new(&config.log_dirs.data_dir);
     let path = directory.join(FILE);
     if std::fs::read_to_string(&path).is_ok_and(|stored| stored.trim() == chosen) {
         return Ok(());

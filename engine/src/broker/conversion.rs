@@ -104,7 +104,7 @@ struct LocalHost {
 
 impl LocalHost {
     fn new(config: &BrokerConfig, shards: u32) -> Self {
-        let journals = u64::from(shards.div_ceil(config.log_dir_count().into()));
+        let journals = u64::from(shards.div_ceil(config.log_dirs.count().into()));
         Self { journal_bytes: 4 * journals * config.journal.file_bytes + 2 * config.journal.metadata_file_bytes }
     }
 }
@@ -321,13 +321,13 @@ impl Adoption {
     /// Creates the data directory in the log directories, which must be locked and numbered.
     pub(super) fn complete(self, config: &mut BrokerConfig) -> Result<(), BrokerError> {
         let (_, founding) = adopt::adopt_cluster_id(config, self.plan.decision()).map_err(BrokerError::Adoption)?;
-        let directory = Path::new(&config.data_dir);
+        let directory = Path::new(&config.log_dirs.data_dir);
         let unusable = |error| BrokerError::Directory(directory.to_owned(), error);
 
         let mut disk = open_disk(config).map_err(unusable)?;
         adopt::create_data_directory(&mut disk, config, &self.plan).map_err(BrokerError::Adoption)?;
         membership::write_founding(directory, FoundingId(founding)).map_err(unusable)?;
-        cluster_id::store(config, &config.chosen_cluster_id().expect("it was just set"))?;
+        cluster_id::store(config, config.cluster_id.chosen.as_ref().expect("it was just set"))?;
 
         self.plan.finish(&mut Files::new(&mut HostDisk::new(&self.directories))).map_err(BrokerError::Adoption)?;
         tracing::info!("adopted Kafka's directories; `corelog export --to-kafka` returns them");
@@ -336,7 +336,8 @@ impl Adoption {
 }
 
 fn open_disk(config: &BrokerConfig) -> io::Result<DirectDisk> {
-    DirectDisk::open(Path::new(&config.data_dir))?.with_log_dirs(config.log_dir_count(), config.offline_log_dirs)
+    DirectDisk::open(Path::new(&config.log_dirs.data_dir))?
+        .with_log_dirs(config.log_dirs.count(), config.log_dirs.offline)
 }
 
 /// Arguments of [`export`].
@@ -391,7 +392,7 @@ pub fn export(
         if !has_superblock(&directories) {
             return Err(BrokerError::Export(Error::Blocked(vec![format!(
                 "{} has no data of Corelog",
-                config.data_dir
+                config.log_dirs.data_dir
             )])));
         }
         if options.is_dry_run {
@@ -413,7 +414,7 @@ pub fn export(
             Some(plan) => plan,
             None => {
                 let mut disk = open_disk(&config)
-                    .map_err(|error| Error::Blocked(vec![format!("{}: {error}", config.data_dir)]))?;
+                    .map_err(|error| Error::Blocked(vec![format!("{}: {error}", config.log_dirs.data_dir)]))?;
                 let node = CorelogNode::read(&mut disk, &config, &directories, start, options.version)?;
                 let findings = node.check(files)?;
                 report(&findings);

@@ -73,6 +73,6 @@ fn find_change(
         return None;
     }
     let number = offline.iter().find(|number| is_replacement(config, *number))?;
-    let path = config.log_dirs().nth(number.into()).expect("an offline directory is configured");
+    let path = config.log_dirs.paths().nth(number.into()).expect("an offline directory is configured");
     Some(BrokerError::LogDirReplaced(path.to_owned()))
 }

@@ -19,10 +19,10 @@ const PROBE: &str = ".probe";
 
 /// Locks and numbers the log directories, and marks those that have failed. They stay locked while the files are open.
 pub(super) fn open(config: &mut BrokerConfig) -> Result<Vec<File>, BrokerError> {
-    let has_several = config.log_dir_count() > 1;
+    let has_several = config.log_dirs.count() > 1;
     let mut locks = Vec::new();
     let mut failed = Vec::new();
-    for dir in config.log_dirs().map(Path::new) {
+    for dir in config.log_dirs.paths().map(Path::new) {
         let probed = |lock| match if has_several { probe(dir) } else { Ok(()) } {
             Ok(()) => Ok(lock),
             Err(error) => Err(BrokerError::Directory(dir.to_owned(), error)),
@@ -36,30 +36,30 @@ pub(super) fn open(config: &mut BrokerConfig) -> Result<Vec<File>, BrokerError> 
 
     // The node cannot run without the directory that has the metadata log, and a new node needs all of them.
     let is_failed = |dir: &Path| failed.iter().any(|(path, _)| path == dir);
-    let has_metadata = config.log_dirs().map(Path::new).any(|dir| !is_failed(dir) && number_of(dir) == Some(0));
+    let has_metadata = config.log_dirs.paths().map(Path::new).any(|dir| !is_failed(dir) && number_of(dir) == Some(0));
     if !has_metadata && let Some((path, error)) = failed.drain(..).next() {
         return Err(BrokerError::Directory(path, error));
     }
 
     arrange(config)?;
     restrict_metadata(config);
-    for (target, number) in config.other_log_dirs.iter().zip(1..=u8::MAX) {
-        let path = Path::new(&config.data_dir).join(paths::log_dir(number));
+    for (target, number) in config.log_dirs.others.iter().zip(1..=u8::MAX) {
+        let path = Path::new(&config.log_dirs.data_dir).join(paths::log_dir(number));
         link(&path, Path::new(target)).map_err(|error| BrokerError::Directory(path, error))?;
     }
 
     for (path, error) in failed {
         tracing::error!("log directory {} has failed: {error}", path.display());
-        let number = config.log_dir_number(&absolute(&path.to_string_lossy()));
+        let number = config.log_dirs.number(&absolute(&path.to_string_lossy()));
         let number = number.filter(|number| *number > 0).ok_or(BrokerError::Directory(path, error))?;
-        config.offline_log_dirs.insert(number);
+        config.log_dirs.offline.insert(number);
     }
     Ok(locks)
 }
 
 /// Closes the metadata log, which holds credentials, to other users. Release 0.4.0 or a copy may have left it open.
 fn restrict_metadata(config: &BrokerConfig) {
-    let path = Path::new(&config.data_dir).join(paths::METADATA);
+    let path = Path::new(&config.log_dirs.data_dir).join(paths::METADATA);
     let Ok(mode) = fs::metadata(&path).map(|it| it.permissions().mode()) else { return };
     if mode & 0o077 != 0
         && let Err(error) = fs::set_permissions(&path, Permissions::from_mode(mode & !0o077))
@@ -70,7 +70,7 @@ fn restrict_metadata(config: &BrokerConfig) {
 
 /// Locks and numbers the log directories, but neither creates, tests nor links them.
 pub(super) fn open_read_only(config: &mut BrokerConfig) -> Result<Vec<File>, BrokerError> {
-    let existing = config.log_dirs().map(Path::new).filter(|dir| dir.exists());
+    let existing = config.log_dirs.paths().map(Path::new).filter(|dir| dir.exists());
     let locks = existing.map(lock_directory).collect::<Result<_, _>>()?;
     arrange(config)?;
     Ok(locks)
@@ -82,7 +82,7 @@ pub(super) fn find_new_failure(config: &BrokerConfig, offline: LogDirSet, report
     // This opens no file to test the identity, because a lack of descriptors is no failure.
     let has_identity = |dir: &Path| [MARKER].iter().chain(&superblock::PATHS).any(|name| dir.join(name).exists());
     let has_failed = |dir: &str| !has_identity(Path::new(dir)) || probe(Path::new(dir)).is_err();
-    let mut others = config.log_dirs().zip(0..=u8::MAX).skip(1).filter(|(_, number)| !offline.contains(*number));
+    let mut others = config.log_dirs.paths().zip(0..=u8::MAX).skip(1).filter(|(_, number)| !offline.contains(*number));
     let failed = others.find(|(dir, number)| {
         report(Some(*number));
         has_failed(dir)
@@ -90,7 +90,7 @@ pub(super) fn find_new_failure(config: &BrokerConfig, offline: LogDirSet, report
     report(None);
 
     let (dir, _) = failed?;
-    (!has_failed(&config.data_dir)).then_some(dir)
+    (!has_failed(&config.log_dirs.data_dir)).then_some(dir)
 }
 
 /// Tests whether a directory can store data. A full one passes.
@@ -117,7 +117,7 @@ pub(super) fn absolute(dir: &str) -> String {
 /// Puts the log directories of `config` in the order of their numbers, as absolute paths. The directories must be locked.
 fn arrange(config: &mut BrokerConfig) -> Result<(), BrokerError> {
     // DescribeLogDirs reports the paths to clients.
-    let dirs: Vec<String> = config.log_dirs().map(absolute).collect();
+    let dirs: Vec<String> = config.log_dirs.paths().map(absolute).collect();
 
     let mut slots = vec![None; dirs.len()];
     let mut unnumbered = Vec::new();
@@ -144,8 +144,8 @@ fn arrange(config: &mut BrokerConfig) -> Result<(), BrokerError> {
 
     // New directories take the free numbers in their configured order.
     let mut unnumbered = unnumbered.into_iter();
-    config.other_log_dirs = slots.into_iter().filter_map(|slot| slot.or_else(|| unnumbered.next())).collect();
-    config.data_dir = config.other_log_dirs.remove(0);
+    config.log_dirs.others = slots.into_iter().filter_map(|slot| slot.or_else(|| unnumbered.next())).collect();
+    config.log_dirs.data_dir = config.log_dirs.others.remove(0);
     Ok(())
 }
 

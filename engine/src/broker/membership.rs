@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::Path;
 use std::time::Duration;
 
-use corelog_base::config::{BrokerConfig, Endpoint};
+use corelog_base::config::{BrokerConfig, Endpoint, TlsSettings};
 use corelog_base::ids::Ids;
 use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
 use corelog_metadata::limits::QUORUM_MEMBERS_MAX;
@@ -29,14 +29,14 @@ const VOTERS_FILE: &str = "founding.voters";
 /// A dedicated controller reads the inter-broker listener's stores only for the sake of nodes with a peer listener. Kafka's does
 /// not read them, so they may be missing.
 pub(super) fn start_tls(config: &mut BrokerConfig) -> Result<TlsService, TlsError> {
-    let started = TlsService::start(config.tls_listeners());
+    let started = TlsService::start(TlsSettings::all(config));
     if let Err(TlsError::Peer(name, _)) = &started
         && let Some(internal) = config.cluster.as_mut().and_then(|cluster| cluster.listeners.as_mut())
         && internal.inter_broker.is_none()
         && internal.controller != *name
     {
         internal.admits_peer_listeners = false;
-        return TlsService::start(config.tls_listeners());
+        return TlsService::start(TlsSettings::all(config));
     }
     started
 }
@@ -80,7 +80,7 @@ pub(super) fn start_peers(
 
 /// Returns the cluster of the data directory, unless that is new or the node has no peers.
 pub(super) fn own_cluster(config: &BrokerConfig) -> Result<Option<(ClusterId, FoundingId)>, BrokerError> {
-    let directory = Path::new(&config.data_dir);
+    let directory = Path::new(&config.log_dirs.data_dir);
     if config.cluster.is_none() {
         return Ok(None);
     }
@@ -96,12 +96,12 @@ pub(super) fn find_cluster(
     config: &BrokerConfig,
     is_new: bool,
 ) -> Result<Option<ClusterId>, BrokerError> {
-    let directory = Path::new(&config.data_dir);
+    let directory = Path::new(&config.log_dirs.data_dir);
     let failed = |error| BrokerError::Directory(directory.to_owned(), error);
     let Some(cluster) = &config.cluster else { return Ok(None) };
 
     let Discovered { cluster_id, initial_voters } =
-        peers.discover(cluster, config.new_cluster_id(random_uuid().map_err(failed)?))?;
+        peers.discover(cluster, config.cluster_id.generate(random_uuid().map_err(failed)?))?;
 
     // This precedes the superblock, so that no directory has a cluster without the founding id.
     if is_new {

@@ -15,7 +15,7 @@ use super::log_dirs::probe;
 
 /// Returns the file that records the mount point of a log directory.
 fn record_path(config: &BrokerConfig, number: u8) -> PathBuf {
-    Path::new(&config.data_dir).join(format!("{}.mount", paths::log_dir(number)))
+    Path::new(&config.log_dirs.data_dir).join(format!("{}.mount", paths::log_dir(number)))
 }
 
 /// Returns the root of the file system that has `dir`, or that would have it once it is created.
@@ -28,7 +28,9 @@ fn mount_point(dir: &Path) -> io::Result<PathBuf> {
 
 /// Records the mount points of the log directories in use. Without a record, a replacement needs `--accept-loss`.
 pub(super) fn record_mount_points(config: &BrokerConfig, offline: LogDirSet) {
-    for (dir, number) in config.log_dirs().zip(0..=u8::MAX).skip(1).filter(|(_, number)| !offline.contains(*number)) {
+    for (dir, number) in
+        config.log_dirs.paths().zip(0..=u8::MAX).skip(1).filter(|(_, number)| !offline.contains(*number))
+    {
         let path = record_path(config, number);
         let recorded = mount_point(Path::new(dir)).and_then(|mount_point| {
             let line = format!("{}\n", mount_point.display());
@@ -42,7 +44,7 @@ pub(super) fn record_mount_points(config: &BrokerConfig, offline: LogDirSet) {
 
 /// Returns whether the log directory with this number is empty and writable, and not an unmounted disk.
 pub(super) fn is_replacement(config: &BrokerConfig, number: u8) -> bool {
-    let Some(dir) = config.log_dirs().nth(number.into()).map(Path::new) else { return false };
+    let Some(dir) = config.log_dirs.paths().nth(number.into()).map(Path::new) else { return false };
     let Ok(record) = fs::read_to_string(record_path(config, number)) else { return false };
     let (Some(before), Ok(now)) = (record.strip_suffix('\n').map(Path::new), mount_point(dir)) else { return false };
     if before != now && before.starts_with(&now) {
@@ -56,5 +58,5 @@ pub(super) fn is_replacement(config: &BrokerConfig, number: u8) -> bool {
 
 /// Returns the log directories that are replacements, if their old ones are not needed.
 pub(super) fn find_all(config: &BrokerConfig) -> LogDirSet {
-    (1..config.log_dir_count()).filter(|number| is_replacement(config, *number)).collect()
+    (1..config.log_dirs.count()).filter(|number| is_replacement(config, *number)).collect()
 }

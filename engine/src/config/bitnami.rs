@@ -50,7 +50,7 @@ impl Defaults<'_> {
     }
 
     fn is_set(&self, key: &str) -> bool {
-        self.config.explicit(key).is_some() || self.config.prefixed_value(key).is_some()
+        self.config.values.explicit(key).is_some() || self.config.values.prefixed_value(key).is_some()
     }
 
     /// Sets `key` unless it has a value.
@@ -59,7 +59,7 @@ impl Defaults<'_> {
     }
 
     fn controller_listeners(&self) -> Vec<String> {
-        let names = self.config.explicit("controller.listener.names").unwrap_or_default();
+        let names = self.config.values.explicit("controller.listener.names").unwrap_or_default();
         names.split(',').filter(|name| !name.is_empty()).map(str::to_ascii_uppercase).collect()
     }
 
@@ -104,10 +104,11 @@ impl Defaults<'_> {
         }
         self.set(MECHANISMS, "PLAIN,SCRAM-SHA-256,SCRAM-SHA-512")?;
 
-        let broker_mechanism = self.config.explicit("sasl.mechanism.inter.broker.protocol").unwrap_or_default();
-        let controller_mechanism = self.config.explicit("sasl.mechanism.controller.protocol").unwrap_or_default();
-        let inter_broker = self.config.explicit("inter.broker.listener.name");
-        let inter_broker = inter_broker.or_else(|| self.config.explicit("security.inter.broker.protocol"));
+        let broker_mechanism = self.config.values.explicit("sasl.mechanism.inter.broker.protocol").unwrap_or_default();
+        let controller_mechanism =
+            self.config.values.explicit("sasl.mechanism.controller.protocol").unwrap_or_default();
+        let inter_broker = self.config.values.explicit("inter.broker.listener.name");
+        let inter_broker = inter_broker.or_else(|| self.config.values.explicit("security.inter.broker.protocol"));
         for listener in listeners {
             if self.controller_listeners().contains(&listener) {
                 if !controller_mechanism.is_empty() {
@@ -122,7 +123,7 @@ impl Defaults<'_> {
         }
 
         // PLAIN users are in the login modules, and SCRAM users in the metadata log.
-        let enabled = self.config.explicit(MECHANISMS).unwrap_or_default();
+        let enabled = self.config.values.explicit(MECHANISMS).unwrap_or_default();
         let mut credentials = Vec::new();
         let of_clients = clients.iter().map(|user| (Some(user), &enabled));
         let of_nodes = [(broker.as_ref(), &broker_mechanism), (controller.as_ref(), &controller_mechanism)];
@@ -137,12 +138,13 @@ impl Defaults<'_> {
 
     /// Sets the JAAS entries of a listener. Nodes log in as `own`, and PLAIN admits that user and `clients`.
     fn set_login_modules(&mut self, listener: &str, own: Option<&User>, clients: &[User]) -> Result<(), LoadError> {
-        if self.config.sasl.has_jaas_file() || self.config.listener_value(listener, "sasl.jaas.config").is_some() {
+        if self.config.sasl.has_jaas_file() || self.config.values.listener_value(listener, "sasl.jaas.config").is_some()
+        {
             return Ok(());
         }
 
         let quoted = |text: &str| format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""));
-        let enabled = self.config.listener_value(listener, MECHANISMS).expect("the key has a default");
+        let enabled = self.config.values.listener_value(listener, MECHANISMS).expect("the key has a default");
         for mechanism in enabled.list().iter().filter_map(|name| Mechanism::from_name(name)) {
             let mut options = Vec::new();
             if let Some(User { name, password }) = own {

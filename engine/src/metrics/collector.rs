@@ -34,7 +34,7 @@ pub struct ReactorSnapshot {
     /// I/O operations in flight.
     pub ring_in_flight: u64,
     /// Operations waiting for submission queue space.
-    pub ring_backlog: u64,
+    pub ring_overflow: u64,
     /// Open connections.
     pub connections: u64,
     /// Connections by listener.

@@ -5,7 +5,7 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use corelog_base::config::{BrokerConfig, ConfigError, NodeLogin, Secret, SecurityProtocol, TlsRole};
+use corelog_base::config::{BrokerConfig, ConfigError, NodeLogin, Secret, SecurityProtocol, TlsRole, TlsSettings};
 use corelog_base::io::{PeerAddress, PeerTarget};
 use corelog_base::types::ListenerId;
 use corelog_client::security::sasl::Sasl as SaslClient;
@@ -100,7 +100,7 @@ impl PeerSecurity {
                 None if is_tls => Some(trust_only(config, name)?),
                 tls => tls,
             };
-            let login = if config.has_peers() { config.node_login(name)? } else { None };
+            let login = if config.has_peers() { NodeLogin::for_listener(config, name)? } else { None };
             let client = login.as_ref().map(|login| sasl_client(name, login)).transpose()?;
             logins.extend(login);
             let requires_login = client.is_some();
@@ -116,7 +116,8 @@ impl PeerSecurity {
 
         let mut peer = None;
         if config.has_peers() && internal.is_none_or(|internal| internal.admits_peer_listeners) {
-            let tls = config.peer_tls_listener().map(|name| find_tls(&name).expect("the service has the listener"));
+            let tls =
+                TlsSettings::peer_listener(config).map(|name| find_tls(&name).expect("the service has the listener"));
             // Without a secret or TLS, a peer listener is on loopback and has no principals.
             let is_authorized = secret.is_none() && tls.is_some();
             peer = Some(Protection { tls, is_authorized, ..Protection::default() });
@@ -209,7 +210,7 @@ fn client_listeners(config: &BrokerConfig, tls: &TlsService, has_secret: bool) -
 
 /// Checks the settings of a listener for which this node has no key.
 fn trust_only(config: &BrokerConfig, listener: &str) -> Result<Tls, TlsError> {
-    let settings: Settings = config.tls_values(listener).iter().collect();
+    let settings: Settings = TlsSettings::values_of(config, listener).iter().collect();
     ClientTls::new(&settings).map_err(|error| TlsError::Peer(listener.to_owned(), error))?;
     Ok(Tls::TrustOnly(settings))
 }

@@ -10,7 +10,6 @@ use super::{ConnectionLimits, ConnectionQuota};
 use crate::metrics::MetricsCollector;
 use crate::net::distributor::ReactorInbox;
 use crate::runtime::backend::BackendChoice;
-use crate::runtime::provided::CHUNK_BYTES;
 use crate::runtime::ring::Features;
 use crate::sasl::Sasl;
 use crate::tls::TlsService;
@@ -91,14 +90,5 @@ impl Default for ReactorConfig {
             log_dir_watch: None,
             metrics: None,
         }
-    }
-}
-
-impl ReactorConfig {
-    /// Upper bound on the receive memory of a single reactor.
-    pub fn memory_bytes_max(&self) -> usize {
-        usize::from(self.receive_buffers) * CHUNK_BYTES
-            + self.frame_memory_bytes
-            + self.connections.unfinished_bytes_max
     }
 }

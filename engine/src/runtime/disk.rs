@@ -56,7 +56,7 @@ impl DirectDisk {
         })
     }
 
-    /// Opens the linked log directories, `count` with the data directory, and adopts the strictest alignment of all.
+    /// Opens the linked log directories, `count` with the data directory, and uses the strictest alignment of all.
     /// The data directory stands in for the `offline` ones, so that they are neither synced nor measured.
     pub(crate) fn with_log_dirs(mut self, count: u8, offline: LogDirSet) -> io::Result<Self> {
         let files = &mut self.files;

@@ -21,7 +21,7 @@ pub(crate) fn settings(cx: &Context<'_>, key: Key) -> Option<TopicSettings> {
 
     let mut defaults = Vec::new();
     for row in TOPIC_KEYS.iter().filter(|row| !topic.configs().contains_key(row.name)) {
-        if let Some(value) = cx.config.topic_default(row)
+        if let Some(value) = cx.config.values.topic_default(row)
             && row.default != Some(&value)
         {
             defaults.push((String::from(row.name), value));

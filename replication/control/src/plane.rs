@@ -127,7 +127,9 @@ impl Context<'_> {
         match self.log.image().broker_configs().get(BalancerMode::KEY) {
             Some(value) => BalancerMode::of(value),
             // The derived field has the dynamic value at the time of the start.
-            None => self.config.explicit(BalancerMode::KEY).map(|value| BalancerMode::of(&value)).unwrap_or_default(),
+            None => {
+                self.config.values.explicit(BalancerMode::KEY).map(|value| BalancerMode::of(&value)).unwrap_or_default()
+            }
         }
     }
 

@@ -670,7 +670,7 @@ fn start_from_store(
     StreamAction::after_truncation_request(cx.logs.reset_with_producers(id, start.offset, start.producers, cx.actions))
 }
 
-/// Adopts the leader's high watermark. `previous` is the follower's before the update.
+/// Applies the leader's high watermark. `previous` is the follower's before the update.
 fn advance_high_watermark(
     cx: &mut ReplicaContext<'_>,
     id: PartitionId,

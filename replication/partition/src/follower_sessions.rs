@@ -11,7 +11,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use corelog_base::config::BalancerMode;
+use corelog_base::config::{BalancerMode, TlsSettings};
 use corelog_base::io::{Action, LogLevel, Mark};
 use corelog_base::limits;
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset};
@@ -122,7 +122,7 @@ impl FollowerSessions {
         let session = Session {
             connection,
             follower,
-            may_splice: cx.config.peer_tls_listener().is_none(),
+            may_splice: TlsSettings::peer_listener(cx.config).is_none(),
             credit: 0,
             throttle: Throttle::default(),
             throttle_rate: None,

@@ -39,7 +39,7 @@ pub(crate) struct Leader {
     pub(crate) start_offset: Offset,
     /// The current leader epoch.
     epoch: LeaderEpoch,
-    /// The version of the assignment that was last adopted, or -1.
+    /// The version of the assignment that was last applied, or -1.
     partition_epoch: PartitionEpoch,
     /// `min.insync.replicas`, capped at the replication factor.
     pub(crate) min_isr: usize,
@@ -144,7 +144,7 @@ impl Leader {
         }
     }
 
-    /// Adopts the committed state of the partition. Returns the change in the number of in-sync followers.
+    /// Applies the committed state of the partition. Returns the change in the number of in-sync followers.
     pub(crate) fn update(
         &mut self,
         now: Instant,

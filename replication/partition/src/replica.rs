@@ -189,7 +189,7 @@ impl ReplicaTable {
         let replica = self.get_mut(id).expect("the replica exists");
         replica.role.assert_transition(&role, logs.partition(id));
 
-        // A follower adopts the leader's log start offset, so that its own clock and settings cannot delete records.
+        // A follower uses the leader's log start offset, so that its own clock and settings cannot delete records.
         logs.set_applies_retention(id, matches!(role, Role::Leader(_)));
 
         let previous = core::mem::replace(&mut replica.role, role);

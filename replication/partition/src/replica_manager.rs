@@ -452,7 +452,7 @@ impl Replicas {
             self.begin_replication(cx.logs, id);
         }
 
-        if let Some(&identity) = cx.config.offline_replicas.get(&(topic.id(), partition.index.0)) {
+        if let Some(&identity) = cx.config.log_dirs.offline_replicas.get(&(topic.id(), partition.index.0)) {
             if partition.has_replica(node, identity) {
                 return self.keep_offline(cx, id, identity, partition);
             }

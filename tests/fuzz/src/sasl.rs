@@ -1,6 +1,6 @@
 //! Fuzz targets for the input of unauthenticated clients, and for the documents that SASL depends on.
 
-use corelog_base::config::BrokerConfig;
+use corelog_base::config::{BrokerConfig, SaslListener};
 use corelog_engine::sasl::{KeySet, verify};
 use corelog_shard::shard::Event;
 use corelog_wire::api::sasl_authenticate::SaslAuthenticateRequest;
@@ -58,7 +58,7 @@ pub fn connection(input: &[u8]) {
 
 /// Verifies the first part as a token, against fixed keys. Then does so against the second part as a key set.
 pub fn bearer_token(input: &[u8]) {
-    let listeners = config().sasl_listeners().expect("the settings are valid");
+    let listeners = SaslListener::all(&config()).expect("the settings are valid");
     let config = listeners[0].as_ref().and_then(|listener| listener.oauth.as_ref()).expect("OAUTHBEARER is enabled");
     let mut parts = input.split(|byte| *byte == SEPARATOR);
     let token = parts.next().unwrap_or_default();

@@ -33,7 +33,7 @@ pub fn config() -> BrokerConfig {
         config.set(key, value).expect("the key is known");
     }
     config.validate().expect("the settings fit together");
-    config.data_dir = String::new();
+    config.log_dirs.data_dir = String::new();
     config.memory = MemoryBudget::from_total(1 << 20);
     config
 }

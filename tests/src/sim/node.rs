@@ -105,7 +105,7 @@ impl Node {
         };
         // Tests address connections by their original ids.
         let mut config = config.clone();
-        config.connection_move_requests = 0;
+        config.network.move_requests = 0;
         let (machines, report) = match start_node(&mut disk, config, &options) {
             Ok(started) => started,
             Err(error) => return Err((disk, error)),

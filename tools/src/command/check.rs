@@ -60,7 +60,7 @@ impl Check {
             Some(file) => load_config(file)?,
             None => {
                 let mut config = config::load(None, &[], &[]).map_err(|error| Failure::new(error.to_string()))?;
-                config.data_dir = self.data_dir.to_string_lossy().into_owned();
+                config.log_dirs.data_dir = self.data_dir.to_string_lossy().into_owned();
                 config
             }
         };
@@ -115,14 +115,15 @@ pub(super) fn print_findings(findings: &Findings) {
 /// Low disk space is tolerated once the journals exist, so that the broker can serve reads and apply retention.
 pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice) -> Result<(), Failure> {
     let is_initialized = |dir: &str| Path::new(dir).join(MARKER).exists();
-    let has_journals = has_journals(config, cores) || config.log_dirs().any(is_initialized);
+    let has_journals = has_journals(config, cores) || config.log_dirs.paths().any(is_initialized);
 
     // A node that has run before can do without the directories other than that of its superblock.
     let mut config = config.clone();
-    let first = config.log_dirs().find(|dir| superblock::PATHS.iter().any(|name| Path::new(dir).join(name).exists()));
+    let first =
+        config.log_dirs.paths().find(|dir| superblock::PATHS.iter().any(|name| Path::new(dir).join(name).exists()));
     if let Some(first) = first.map(str::to_owned) {
-        config.data_dir = first;
-        config.other_log_dirs.clear();
+        config.log_dirs.data_dir = first;
+        config.log_dirs.others.clear();
     }
 
     let mut missing = Vec::new();
@@ -141,9 +142,9 @@ pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>, backend: Backen
 fn run_checks(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice) -> Vec<CheckResult> {
     let mut results = Vec::new();
     let shards = shards(config, cores);
-    for dir in config.log_dirs().map(Path::new) {
+    for dir in config.log_dirs.paths().map(Path::new) {
         results.extend(check_system(dir, backend, shards));
-        let journals = shards.div_ceil(config.log_dir_count().into());
+        let journals = shards.div_ceil(config.log_dirs.count().into());
         results.push(free_space(&with_existing_file_sizes(config, dir), journals, dir));
     }
     results.extend(config::machine_memory().map(|machine| memory(config.memory.total, machine)));
@@ -221,7 +222,7 @@ fn initial_journal_bytes(config: &BrokerConfig, shards: u32) -> u64 {
 /// Returns whether the initial journal files exist.
 fn has_journals(config: &BrokerConfig, cores: Option<u32>) -> bool {
     let shards = shards(config, cores);
-    let data_dir = Path::new(&config.data_dir);
+    let data_dir = Path::new(&config.log_dirs.data_dir);
     allocated_in(data_dir, shards) >= initial_journal_bytes(&with_existing_file_sizes(config, data_dir), shards)
 }
 
@@ -290,12 +291,12 @@ mod tests {
     fn full_disk_does_not_prevent_restart() {
         let dir = tempfile::tempdir().unwrap();
         let mut config = BrokerConfig::default();
-        config.data_dir = dir.path().to_str().unwrap().to_owned();
+        config.log_dirs.data_dir = dir.path().to_str().unwrap().to_owned();
         // Larger than the disk.
         config.journal.file_bytes = 1 << 42;
         assert!(require(&config, Some(1), BackendChoice::Auto).is_err());
         for (dir, len) in [("shard-0", config.journal.file_bytes), ("metadata", config.journal.metadata_file_bytes)] {
-            let dir = Path::new(&config.data_dir).join(dir);
+            let dir = Path::new(&config.log_dirs.data_dir).join(dir);
             std::fs::create_dir(&dir).unwrap();
             for name in ["journal-0000", "journal-0001"] {
                 std::fs::File::create(dir.join(name)).unwrap().set_len(len).unwrap();

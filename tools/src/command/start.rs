@@ -11,7 +11,7 @@ use std::sync::Arc;
 use clap::{Args, FromArgMatches};
 use corelog_base::config::{
     BrokerConfig, CLUSTER_ID_KEY, ConfigError, Endpoint, INITIAL_USERS_KEY, Loggers, MEMORY_BYTES_MIN, NamedEndpoint,
-    SecurityProtocol,
+    SecurityProtocol, authenticates,
 };
 use corelog_console::Console;
 use corelog_engine::admin::METRICS_ADDRESS;
@@ -293,7 +293,7 @@ fn warn_about_exposed_listeners(config: &BrokerConfig) {
     }
 
     for NamedEndpoint { name, endpoint } in config.listeners.iter().filter(|it| !it.endpoint.is_loopback()) {
-        let value = |key| config.listener_value(name, key).map(|value| value.to_string()).unwrap_or_default();
+        let value = |key| config.values.listener_value(name, key).map(|value| value.to_string()).unwrap_or_default();
         let sends_secrets = ["PLAIN", "OAUTHBEARER"].iter().any(|it| value("sasl.enabled.mechanisms").contains(it));
         let problem = match config.listeners.protocol_of(name) {
             Some(SecurityProtocol::SaslPlaintext) if sends_secrets => "receives passwords or tokens WITHOUT ENCRYPTION",
@@ -314,7 +314,7 @@ fn warn_about_open_internal_listeners(config: &BrokerConfig) {
     let inter_broker = config.inter_broker_listener().map(|id| config.listeners.get(id));
     let listeners = controller.into_iter().chain(inter_broker.map(|it| (&it.name, &it.endpoint)));
     for (name, endpoint) in listeners.filter(|(_, endpoint)| !endpoint.is_loopback()) {
-        if !config.authenticates(name) {
+        if !authenticates(config, name) {
             tracing::warn!(
                 "*** SECURITY: listener {name} on {endpoint} does not authenticate other nodes: anyone who can reach it \
                  can ACT AS A NODE; use SASL, mutual TLS or --peer-secret-file, see docs/security.md ***"
@@ -372,7 +372,9 @@ fn fit_memory_budget(config: &mut BrokerConfig, cores: Option<u32>, limit: u64) 
 fn warn_about_ineffective_settings(config: &BrokerConfig) {
     let bounds = config.topic_defaults.bounds;
     let configured = bounds.socket_request_bytes_max;
-    if config.explicit("socket.request.max.bytes").is_some() && configured > config.request_bytes_max as u64 {
+    if config.values.explicit("socket.request.max.bytes").is_some()
+        && configured > config.network.request_bytes_max as u64
+    {
         tracing::warn!("socket.request.max.bytes: {}", bounds.requirement(configured));
     }
 
@@ -402,7 +404,6 @@ impl Start {
             exit_with_parent(parent)?;
         }
         let mut config = self.configuration()?;
-        config.loggers = loggers;
         if let Some(limit) = config::machine_memory() {
             fit_memory_budget(&mut config, self.cores, limit);
             if limit < HUGE_PAGES_LIMIT_MIN {
@@ -423,7 +424,7 @@ impl Start {
         let summary = format!(
             "node {}, data in {}, {} of memory",
             config.node_id,
-            config.log_dirs().collect::<Vec<_>>().join(" and "),
+            config.log_dirs.paths().collect::<Vec<_>>().join(" and "),
             size::show(config.memory.total)
         );
 
@@ -439,6 +440,7 @@ impl Start {
             Box::new(move |access| Arc::new(Console::new(node_id, access, services.console_schemas)));
         let options = BrokerOptions {
             config,
+            loggers,
             accept_loss: self.accept_loss,
             adoption: self.adopt.then(|| ConversionOptions { absent: self.adopt_without.into_iter().collect() }),
             force_new_quorum: self.cluster.force_new_quorum,
@@ -516,7 +518,7 @@ impl Start {
 
         // An invalid configuration is reported in the log format that it selects.
         let log_format = match &loaded {
-            Ok((config, _)) => config.explicit(LOG_FORMAT_KEY),
+            Ok((config, _)) => config.values.explicit(LOG_FORMAT_KEY),
             Err(_) => config::raw_value(LOG_FORMAT_KEY, self.config.as_deref(), &environment, &settings),
         };
         if log_format.as_deref().map(str::trim) == Some("json") {
@@ -535,8 +537,8 @@ impl Start {
             let text = data_dir.to_str().filter(|text| !text.is_empty());
             let text =
                 text.ok_or_else(|| Failure::new("--data-dir is empty or not UTF-8; choose another directory"))?;
-            config.data_dir = text.to_owned();
-            config.other_log_dirs = Vec::new();
+            config.log_dirs.data_dir = text.to_owned();
+            config.log_dirs.others = Vec::new();
         }
         self.cluster.finish(&mut config)?;
 
@@ -585,8 +587,8 @@ mod tests {
         assert_eq!(config.listeners.iter().next().unwrap().endpoint.to_string(), "127.0.0.1:0");
         assert_eq!(config.listeners.advertised("PLAINTEXT").unwrap().to_string(), "broker.example:9093");
         assert_eq!(config.memory.total, 512 << 20);
-        assert_eq!(config.data_dir, "/tmp/a,b");
-        assert_eq!(config.num_partitions, 4);
+        assert_eq!(config.log_dirs.data_dir, "/tmp/a,b");
+        assert_eq!(config.topics.num_partitions, 4);
     }
 
     #[test]
@@ -626,9 +628,9 @@ mod tests {
             configuration(&[&[file.as_str()], more].concat())
         };
         let several = "log.dirs=/disk1,/disk2\nadvertised.listeners=PLAINTEXT://a:1,OTHER://b:2";
-        assert_eq!(with(several, &["--listen=127.0.0.1:0"]).unwrap().log_dir_count(), 2);
+        assert_eq!(with(several, &["--listen=127.0.0.1:0"]).unwrap().log_dirs.count(), 2);
         let config = with(several, &["--listen=127.0.0.1:0", "--data-dir=data"]).unwrap();
-        assert_eq!((config.data_dir.as_str(), config.listeners.advertised("PLAINTEXT")), ("data", None));
+        assert_eq!((config.log_dirs.data_dir.as_str(), config.listeners.advertised("PLAINTEXT")), ("data", None));
         let encrypted = "listeners=SASL_SSL://:9093";
         assert!(with(encrypted, &["--listen=127.0.0.1:0"]).unwrap_err().contains("uses SASL_SSL"));
         assert!(with(encrypted, &["--set=listeners=PLAINTEXT://:0"]).is_ok());

@@ -303,11 +303,6 @@ impl<T> Connection<T> {
         (version >= remote.min && version >= local.min).then_some(version)
     }
 
-    /// Returns the versions of `api` that the broker supports.
-    pub fn broker_range(&self, api: i16) -> Option<VersionRange> {
-        self.versions.as_ref()?.get(&api).copied()
-    }
-
     /// Queues a request in the highest common version, and returns that version.
     ///
     /// A `deadline` of `None` means that no response is expected (acks=0); the tag is then dropped.

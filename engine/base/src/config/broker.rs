@@ -13,6 +13,7 @@ mod listeners;
 mod log_dirs;
 mod per_listener;
 mod remote;
+mod requests;
 mod roles;
 mod sasl;
 mod services;
@@ -25,23 +26,17 @@ mod undocumented;
 mod values;
 
 use alloc::borrow::ToOwned;
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::{String, ToString};
-use alloc::sync::Arc;
-use alloc::vec::Vec;
 use core::fmt;
-use core::net::IpAddr;
 
 use authorizer::AUTHORIZER_KEYS;
 pub use authorizer::AuthorizerConfig;
 use cluster::{CLUSTER_KEYS, MembershipKeys};
 pub use cluster::{ClusterConfig, Secret};
 use cluster_id::CLUSTER_ID_KEYS;
-pub use cluster_id::{CLUSTER_ID_KEY, ClusterIdError};
-use corelog_metadata::MetadataRecord;
-use corelog_wire::ids::TopicId;
-use dynamic::Dynamic;
+pub use cluster_id::{CLUSTER_ID_KEY, ClusterIdConfig, ClusterIdError};
 pub(super) use dynamic::{Values, is_dynamic};
 pub use dynamic::{broker_list_default, is_ignored, is_tls_store_key};
 use groups::{GROUP_COORDINATOR_KEYS, GROUP_DEFAULT_KEYS};
@@ -51,11 +46,14 @@ pub use internal_listeners::{InternalListeners, NodeLogin};
 pub use keys::BROKER_KEYS;
 use keys::{JOURNAL_FILE_BYTES_MAX, JOURNAL_FILE_BYTES_MIN};
 pub use listeners::{Listeners, NamedEndpoint, SecurityProtocol};
-pub use log_dirs::LogDirSet;
+use log_dirs::LOG_DIR_KEYS;
+pub use log_dirs::{LogDirSet, LogDirsConfig};
 pub(super) use per_listener::ListenerKey;
 use remote::REMOTE_KEYS;
 pub use remote::{RemoteConfig, RemoteQuota};
-pub use roles::ControllerDefaults;
+use requests::REQUEST_KEYS;
+pub use requests::{FetchConfig, ProducersConfig, QuotasConfig, TopicsConfig};
+pub use roles::{ControllerDefaults, broker_facts, internal_replication_factors};
 use sasl::SASL_KEYS;
 pub use sasl::{JAAS_FILE_KEY, KerberosConfig, OAuthConfig, SaslConfig, SaslListener};
 use services::SERVICE_KEYS;
@@ -63,21 +61,21 @@ pub use services::ServicesConfig;
 use share::SHARE_KEYS;
 pub use share::ShareConfig;
 use sockets::SOCKET_KEYS;
-pub use sockets::{ListenerBounds, SocketOptions};
+pub use sockets::{ConnectionBounds, ListenerBounds, NetworkConfig, SocketOptions};
 use timeouts::{TIMEOUT_KEYS, TimeoutKeys};
-use tls::TLS_KEYS;
 pub(super) use tls::is_reloadable;
-pub use tls::{TlsRole, TlsSettings};
+use tls::{TLS_KEYS, check_client_auth_prefixes, unknown_listener};
+pub use tls::{TlsRole, TlsSettings, authenticates};
 use transactions::TRANSACTION_KEYS;
 pub use transactions::TransactionsConfig;
 pub(super) use undocumented::is_broker_key;
 pub use undocumented::tolerates_unknown;
+pub use values::BrokerValues;
 
 use super::error::{ConfigError, ConfigErrorKind, Hint};
 use super::group::GroupConfig;
 use super::groups::GroupsConfig;
 use super::key::{ConfigKey, Effect, Value, find, set_defaults};
-use super::loggers::Loggers;
 use super::memory::{MEMORY_BYTES_MIN, MemoryBudget};
 use super::topic::{Ratio, TOPIC_KEYS, TopicBounds, TopicConfig};
 use crate::limits;
@@ -213,23 +211,6 @@ pub struct JournalConfig {
     pub metadata_files_max: usize,
 }
 
-/// Connection count and rate limits.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ConnectionBounds {
-    /// `max.connections`.
-    pub total_max: usize,
-    /// `max.connections.per.ip`.
-    pub per_ip_max: usize,
-    /// `max.connections.per.ip.overrides`, by address or host name.
-    pub per_ip_overrides: Vec<(String, usize)>,
-    /// `max.connection.creation.rate`, per second.
-    pub rate_max: usize,
-    /// Per-IP connection rate quotas (KIP-612). `None` is the default entity.
-    pub ip_rates: Vec<(Option<IpAddr>, u32)>,
-    /// The limits of each client listener, in the order of their ids.
-    pub listeners: Vec<ListenerBounds>,
-}
-
 /// Log cleaner settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CleanerConfig {
@@ -289,11 +270,13 @@ const MISSPELLING_BYTES_MAX: usize = 4;
 /// Exclusive. Kafka has the same minimum per cleaner thread.
 const OFFSET_MAP_BYTES_MIN: u64 = 1 << 20;
 
-/// Effective configuration of a broker.
+/// Effective configuration of a broker: the settings of each component. Clones share no state.
 #[derive(Clone, Debug)]
 pub struct BrokerConfig {
     /// `node.id`.
     pub node_id: i32,
+    /// The chosen cluster id.
+    pub cluster_id: ClusterIdConfig,
     /// The settings for reaching other nodes; `None` if the node admits none. See [`Self::derive_cluster`].
     pub cluster: Option<ClusterConfig>,
     /// The loopback address of the controller listener of a node that admits no others, and serves only Kafka clients
@@ -303,41 +286,14 @@ pub struct BrokerConfig {
     pub replication: ReplicationConfig,
     /// `listeners` and related keys.
     pub listeners: Listeners,
-    /// The log directory with the superblock and the metadata log. Until startup has found it, the first of `log.dirs`.
-    pub data_dir: String,
-    /// The other `log.dirs`. After startup, log directory N is element N - 1.
-    pub other_log_dirs: Vec<String>,
-    /// The log directories that have failed. Recovery adds those that it finds empty. Never has the first.
-    pub offline_log_dirs: LogDirSet,
-    /// The log directories that are empty, and not because their file system is unmounted.
-    pub replacement_log_dirs: LogDirSet,
-    /// Set by recovery: the replicas that need an offline log directory, by topic id and partition. Each has its identity,
-    /// since a later replica of the same partition is not offline.
-    pub offline_replicas: BTreeMap<(TopicId, i32), u64>,
-    /// `replica.alter.log.dirs.io.max.bytes.per.second`, for the whole node.
-    pub move_throttle: Option<u64>,
-    /// The levels of the broker's loggers. Clones of the configuration share them.
-    pub loggers: Arc<Loggers>,
-    /// `num.partitions`.
-    pub num_partitions: i32,
-    /// `default.replication.factor`.
-    pub default_replication_factor: i16,
-    /// `auto.create.topics.enable`.
-    pub auto_create_topics: bool,
-    /// `delete.topic.enable`.
-    pub delete_topics: bool,
-    /// `max.request.partition.size.limit`: page size of DescribeTopicPartitions.
-    pub request_partitions_max: i32,
-    /// `socket.request.max.bytes`, capped at a quarter of the memory budget.
-    pub request_bytes_max: usize,
-    /// Connection limits.
-    pub connections: ConnectionBounds,
-    /// Options of the client listeners' sockets.
-    pub socket_options: SocketOptions,
-    /// `connections.max.idle.ms`; `None` disables the timeout.
-    pub connections_idle_ms_max: Option<u64>,
-    /// `fetch.max.bytes`.
-    pub fetch_bytes_max: usize,
+    /// The log directories and their state.
+    pub log_dirs: LogDirsConfig,
+    /// Creation, deletion and description of topics.
+    pub topics: TopicsConfig,
+    /// Client connections and the size of their requests.
+    pub network: NetworkConfig,
+    /// Limits of Fetch requests.
+    pub fetch: FetchConfig,
     /// Log cleaner settings.
     pub cleaner: CleanerConfig,
     /// `corelog.segment.reads`.
@@ -346,26 +302,16 @@ pub struct BrokerConfig {
     pub write_back: WriteBackPolicy,
     /// Scrubber settings.
     pub scrub: ScrubConfig,
-    /// `corelog.connection.move.requests`: Produce requests after which a connection may move to another shard; 0 for never.
-    pub connection_move_requests: u64,
     /// `corelog.syncfs.partitions.min`: partition count at which write-back switches to `syncfs`.
     pub syncfs_partitions_min: usize,
-    /// `max.incremental.fetch.session.cache.slots`.
-    pub fetch_sessions_max: usize,
     /// `log.retention.check.interval.ms`.
     pub retention_check_interval_ms: u64,
-    /// `producer.id.expiration.ms`: how long an idle producer's state is kept.
-    pub producer_id_expiration_ms: u64,
-    /// `corelog.producer.id.expiration.min.ms`: how long it is kept when memory is short.
-    pub producer_id_expiration_min_ms: u64,
-    /// `corelog.producer.states.max`: producer states per shard, or `None` to derive the limit from the memory budget.
-    pub producer_states_max: Option<usize>,
+    /// Retention of the state of idempotent producers.
+    pub producers: ProducersConfig,
     /// `corelog.schedule.memory.bytes`, for the whole node, or `None` to derive it from the memory budget.
     pub schedule_memory_bytes: Option<u64>,
-    /// `quota.window.num` and `quota.window.size.seconds`.
-    pub quota_windows: (u32, u32),
-    /// `controller.quota.window.num` and `controller.quota.window.size.seconds`.
-    pub mutation_quota_windows: (u32, u32),
+    /// Sample windows of quotas.
+    pub quotas: QuotasConfig,
     /// `telemetry.max.bytes`.
     pub telemetry_bytes_max: usize,
     /// Consumer groups and their committed offsets.
@@ -374,8 +320,6 @@ pub struct BrokerConfig {
     pub authorizer: AuthorizerConfig,
     /// SASL and delegation tokens.
     pub sasl: SaslConfig,
-    /// The records that create [`Self::initial_credentials`] in a cluster without users. Recovery derives them.
-    pub initial_user_records: Vec<MetadataRecord>,
     /// Transactional producers.
     pub transactions: TransactionsConfig,
     /// Share coordinator settings.
@@ -392,15 +336,11 @@ pub struct BrokerConfig {
     pub journal: JournalConfig,
     /// Configuration of a topic without overrides.
     pub topic_defaults: TopicConfig,
+    /// The values from which the other fields are derived.
+    pub values: BrokerValues,
     membership: MembershipKeys,
     segment_bytes_min: u64,
-    socket_request_bytes_max: usize,
     journal_files_max: Option<usize>,
-    /// Static values, set at startup.
-    explicit: Values,
-    /// Static values of keys with a listener prefix, by lower-case name.
-    pub(super) per_listener: BTreeMap<String, Value>,
-    pub(super) dynamic: Dynamic,
     unused: BTreeSet<String>,
 }
 
@@ -408,27 +348,15 @@ impl Default for BrokerConfig {
     fn default() -> Self {
         let mut config = Self {
             node_id: 0,
+            cluster_id: ClusterIdConfig::default(),
             cluster: None,
             client_only_controller: None,
             replication: ReplicationConfig::default(),
             listeners: Listeners::default(),
-            data_dir: String::new(),
-            other_log_dirs: Vec::new(),
-            offline_log_dirs: LogDirSet::default(),
-            replacement_log_dirs: LogDirSet::default(),
-            offline_replicas: BTreeMap::new(),
-            move_throttle: None,
-            loggers: Arc::default(),
-            num_partitions: 0,
-            default_replication_factor: 0,
-            auto_create_topics: false,
-            delete_topics: false,
-            request_partitions_max: 0,
-            request_bytes_max: 0,
-            connections: ConnectionBounds::default(),
-            socket_options: SocketOptions::default(),
-            connections_idle_ms_max: None,
-            fetch_bytes_max: 0,
+            log_dirs: LogDirsConfig::default(),
+            topics: TopicsConfig::default(),
+            network: NetworkConfig::default(),
+            fetch: FetchConfig::default(),
             cleaner: CleanerConfig {
                 is_enabled: false,
                 backoff_ms: 0,
@@ -440,21 +368,15 @@ impl Default for BrokerConfig {
             segment_reads: SegmentReads::Splice,
             write_back: WriteBackPolicy::Spare,
             scrub: ScrubConfig { bytes_per_second: 4 << 20, interval_ms: 604_800_000 },
-            connection_move_requests: 0,
             syncfs_partitions_min: 0,
-            fetch_sessions_max: 0,
             retention_check_interval_ms: 0,
-            producer_id_expiration_ms: 0,
-            producer_id_expiration_min_ms: 0,
-            producer_states_max: None,
+            producers: ProducersConfig::default(),
             schedule_memory_bytes: None,
-            quota_windows: (0, 0),
-            mutation_quota_windows: (0, 0),
+            quotas: QuotasConfig::default(),
             telemetry_bytes_max: 0,
             groups: GroupsConfig::default(),
             authorizer: AuthorizerConfig::default(),
             sasl: SaslConfig::default(),
-            initial_user_records: Vec::new(),
             transactions: TransactionsConfig::default(),
             share: ShareConfig::default(),
             services: ServicesConfig::default(),
@@ -473,15 +395,15 @@ impl Default for BrokerConfig {
             topic_defaults: TopicConfig::defaults(TopicBounds::default()),
             membership: MembershipKeys::default(),
             segment_bytes_min: 0,
-            socket_request_bytes_max: 0,
             journal_files_max: None,
-            explicit: BTreeMap::new(),
-            per_listener: BTreeMap::new(),
-            dynamic: Dynamic::default(),
+            values: BrokerValues::default(),
             unused: BTreeSet::new(),
         };
 
         set_defaults(BROKER_KEYS, &mut config);
+        set_defaults(LOG_DIR_KEYS, &mut config);
+        set_defaults(REQUEST_KEYS, &mut config);
+        set_defaults(SOCKET_KEYS, &mut config);
         set_defaults(AUTHORIZER_KEYS, &mut config);
         set_defaults(CLUSTER_KEYS, &mut config);
         set_defaults(SASL_KEYS, &mut config);
@@ -509,7 +431,7 @@ impl BrokerConfig {
     pub fn set(&mut self, name: &str, text: &str) -> Result<(), ConfigError> {
         let name = name.trim();
         if let Some(key) = ListenerKey::parse(name) {
-            self.per_listener.insert(key.name.clone(), key.value(text)?);
+            self.values.per_listener.insert(key.name.clone(), key.value(text)?);
             if !key.is_honoured() {
                 self.unused.insert(key.name);
             }
@@ -528,7 +450,7 @@ impl BrokerConfig {
             return Ok(());
         };
 
-        self.explicit.insert(row.name, row.parse(text)?);
+        self.values.explicit.insert(row.name, row.parse(text)?);
         if has_no_effect(row) {
             self.unused.insert(name.to_owned());
         }
@@ -540,14 +462,14 @@ impl BrokerConfig {
     /// Checks cross-key constraints. Call after the last [`Self::set`].
     pub fn validate(&self) -> Result<(), ConfigError> {
         self.check_constraints()?;
-        self.check_client_auth_prefixes()?;
+        check_client_auth_prefixes(self)?;
         self.remote.check()?;
         for key in ["alter.config.policy.class.name", "create.topic.policy.class.name"] {
-            if self.explicit(key).is_some_and(|class| !class.is_empty()) {
+            if self.values.explicit(key).is_some_and(|class| !class.is_empty()) {
                 return Err(ConfigError::new(key, "Java classes cannot be loaded; remove this key, and use ACLs"));
             }
         }
-        self.sasl_listeners().map(drop)
+        SaslListener::all(self).map(drop)
     }
 
     /// Like [`Self::validate`], except for the SASL listeners, which dynamic values do not affect.
@@ -568,38 +490,33 @@ impl BrokerConfig {
         }
 
         groups::check_defaults(&self.groups.defaults)?;
-        let threads = self.effective_value("log.cleaner.threads").map_or(1, Value::number).max(1);
+        let threads = self.values.effective_value("log.cleaner.threads").map_or(1, Value::number).max(1);
         if self.cleaner.offset_map_bytes / threads.unsigned_abs() <= OFFSET_MAP_BYTES_MIN {
             let message = "must be greater than 1 MiB for each of log.cleaner.threads";
             return Err(ConfigError::new("log.cleaner.dedupe.buffer.size", message));
         }
 
-        let ConnectionBounds { total_max, rate_max, .. } = self.connections;
+        let ConnectionBounds { total_max, rate_max, .. } = self.network.connections;
         for (key, max) in [("max.connections", total_max), ("max.connection.creation.rate", rate_max)] {
             if max == 0 {
                 return Err(ConfigError::new(key, "0 would reject all connections"));
             }
         }
-        if self.connections.per_ip_max == 0 && self.connections.per_ip_overrides.is_empty() {
+        if self.network.connections.per_ip_max == 0 && self.network.connections.per_ip_overrides.is_empty() {
             let message = "can be 0 only if max.connections.per.ip.overrides is set";
             return Err(ConfigError::new("max.connections.per.ip", message));
         }
 
-        if self.is_set("inter.broker.listener.name") && self.is_set("security.inter.broker.protocol") {
+        if self.values.is_set("inter.broker.listener.name") && self.values.is_set("security.inter.broker.protocol") {
             let message = "conflicts with security.inter.broker.protocol; set only one of them";
             return Err(ConfigError::new("inter.broker.listener.name", message));
         }
 
         // A dedicated controller serves no clients.
-        if self.has_role("broker") {
-            self.listeners.check(&self.inter_broker_name())?;
+        if self.values.has_role("broker") {
+            self.listeners.check(&self.values.inter_broker_name())?;
         }
         Ok(())
-    }
-
-    fn inter_broker_name(&self) -> String {
-        let name = self.explicit("inter.broker.listener.name").or(self.explicit("security.inter.broker.protocol"));
-        name.map_or("PLAINTEXT".into(), |name| name.to_ascii_uppercase())
     }
 
     /// Checks that the memory budget allows `message.max.bytes`. A failure is only worth a warning.
@@ -669,7 +586,7 @@ impl BrokerConfig {
     /// both, so the shorter of the two settings applies.
     #[must_use]
     pub fn expiration_check_interval_ms(&self) -> u64 {
-        let producers = self.effective_value("producer.id.expiration.check.interval.ms");
+        let producers = self.values.effective_value("producer.id.expiration.check.interval.ms");
         producers.map_or(u64::MAX, Value::unsigned).min(self.retention_check_interval_ms)
     }
 
@@ -682,34 +599,19 @@ impl BrokerConfig {
 
     /// Returns the keys that were set but have no effect.
     pub fn unused(&self) -> impl Iterator<Item = &str> {
-        let orphans = self.per_listener.keys().filter(|key| self.unknown_listener(key).is_some());
+        let orphans = self.values.per_listener.keys().filter(|key| unknown_listener(self, key).is_some());
         let keys = self.unused.iter().chain(orphans.filter(|key| !self.unused.contains(*key)));
-        keys.map(String::as_str).chain(self.has_unused_metadata_log_dir().then_some(log_dirs::METADATA_LOG_DIR))
+        let has_unused_dir = self.log_dirs.has_unused_metadata_log_dir(&self.values);
+        keys.map(String::as_str).chain(has_unused_dir.then_some(log_dirs::METADATA_LOG_DIR))
     }
 
-    /// Returns the static value of a key, if one was set.
-    #[must_use]
-    pub fn explicit(&self, name: &str) -> Option<String> {
-        self.explicit.get(name).map(ToString::to_string)
-    }
-
-    /// Like [`Self::explicit`], but treats `node.id` and `broker.id` as aliases.
+    /// Like [`BrokerValues::explicit`], but treats `node.id` and `broker.id` as aliases.
     pub(super) fn static_value(&self, name: &str) -> Option<String> {
         let is_id = |name: &str| matches!(name, "node.id" | "broker.id");
-        if is_id(name) && self.explicit.keys().any(|set| is_id(set)) {
+        if is_id(name) && self.values.explicit.keys().any(|set| is_id(set)) {
             return Some(self.node_id.to_string());
         }
-        self.explicit(name)
-    }
-
-    /// Returns the highest-precedence value set for a key, not counting its default.
-    pub(super) fn effective_value(&self, name: &str) -> Option<&Value> {
-        let Dynamic { per_broker, cluster } = &self.dynamic;
-        per_broker.values.get(name).or_else(|| cluster.values.get(name)).or_else(|| self.explicit.get(name))
-    }
-
-    fn is_set(&self, name: &str) -> bool {
-        self.explicit.contains_key(name)
+        self.values.explicit(name)
     }
 
     /// Applies a key's effective value, or its default.
@@ -717,7 +619,7 @@ impl BrokerConfig {
         let row = row(name).expect("key is known");
         match &row.effect {
             Effect::Field(set) => {
-                let value = match (self.effective_value(name), row.default) {
+                let value = match (self.values.effective_value(name), row.default) {
                     (Some(value), _) => value.clone(),
                     (None, Some(default)) => row.parse(default)?,
                     (None, None) => return Ok(()),
@@ -729,21 +631,10 @@ impl BrokerConfig {
         }
     }
 
-    /// Returns the value that a topic inherits for a key: that of the first synonym that is set, or else the default.
-    #[must_use]
-    pub fn topic_default(&self, row: &ConfigKey<TopicConfig>) -> Option<String> {
-        for synonym in row.synonyms {
-            if let Some(value) = self.effective_value(synonym.name) {
-                return Some(row.kind.normalize(&value.scaled(synonym.factor)).to_string());
-            }
-        }
-        row.default.map(ToString::to_string)
-    }
-
     /// Recomputes the topic defaults that have `name` as a synonym.
     fn set_topic_default(&mut self, name: &str) -> Result<(), ConfigError> {
         for row in TOPIC_KEYS.iter().filter(|row| row.synonyms.iter().any(|synonym| synonym.name == name)) {
-            let Some(text) = self.topic_default(row) else { continue };
+            let Some(text) = self.values.topic_default(row) else { continue };
             // The topic key's range may differ from the broker key's.
             let value = row.parse(&text).map_err(|error| ConfigError::new(name, error.kind))?;
             self.topic_defaults.apply(row, &value).map_err(|error| ConfigError::new(name, error.kind))?;
@@ -753,34 +644,36 @@ impl BrokerConfig {
 
     /// Recomputes the derived fields.
     pub(super) fn derive(&mut self) {
-        let balancer_mode = self.effective_value(BalancerMode::KEY).map(|value| BalancerMode::of(value.text()));
+        let balancer_mode = self.values.effective_value(BalancerMode::KEY).map(|value| BalancerMode::of(value.text()));
         self.replication.balancer_mode = balancer_mode.unwrap_or_default();
         self.replication.leader_throttle =
-            self.effective_value("leader.replication.throttled.rate").map(Value::unsigned);
+            self.values.effective_value("leader.replication.throttled.rate").map(Value::unsigned);
         self.replication.follower_throttle =
-            self.effective_value("follower.replication.throttled.rate").map(Value::unsigned);
-        self.move_throttle =
-            self.effective_value("replica.alter.log.dirs.io.max.bytes.per.second").map(Value::unsigned);
+            self.values.effective_value("follower.replication.throttled.rate").map(Value::unsigned);
+        self.log_dirs.move_throttle =
+            self.values.effective_value("replica.alter.log.dirs.io.max.bytes.per.second").map(Value::unsigned);
 
         let files =
             (self.memory.journal / self.journal.file_bytes).clamp(JOURNAL_FILE_COUNT_MIN, JOURNAL_FILE_COUNT_MAX);
         let files = usize::try_from(files).expect("at most four digits");
         self.journal.files_max = self.journal_files_max.unwrap_or(files);
 
-        self.groups.defaults = GroupConfig::from_synonyms(|name| self.effective_value(name));
-        self.connections.listeners = self.listener_bounds();
+        self.groups.defaults = GroupConfig::from_synonyms(|name| self.values.effective_value(name));
+        self.network.connections.listeners = sockets::listener_bounds(self);
 
         // As in Kafka, nothing is compacted without a cleaner thread.
-        let has_threads = self.effective_value("log.cleaner.threads").is_none_or(|threads| threads.number() > 0);
-        self.cleaner.is_enabled = has_threads && self.effective_value("log.cleaner.enable").is_none_or(Value::boolean);
+        let has_threads = self.values.effective_value("log.cleaner.threads").is_none_or(|threads| threads.number() > 0);
+        self.cleaner.is_enabled =
+            has_threads && self.values.effective_value("log.cleaner.enable").is_none_or(Value::boolean);
 
         let memory_limit = (self.memory.total / limits::REQUEST_MEMORY_DIVISOR).min(limits::BATCH_BYTES_MAX as u64);
-        self.request_bytes_max = self.socket_request_bytes_max.min(memory_limit as usize);
+        self.network.request_bytes_max = self.network.socket_request_bytes_max.min(memory_limit as usize);
+        self.network.queued_bytes_max = sockets::queued_request_bytes_max(self);
         self.topic_defaults.bounds = TopicBounds {
             segment_bytes_min: self.segment_bytes_min,
             message_bytes_max: memory_limit.min(self.journal.file_bytes * BATCH_JOURNAL_FILES_MAX),
             memory_message_bytes_max: memory_limit,
-            socket_request_bytes_max: self.socket_request_bytes_max as u64,
+            socket_request_bytes_max: self.network.socket_request_bytes_max as u64,
             has_remote_storage: self.remote.is_enabled,
         };
     }
@@ -809,6 +702,8 @@ pub(super) fn rows() -> impl Iterator<Item = &'static ConfigKey<BrokerConfig>> {
     let groups = GROUP_COORDINATOR_KEYS.iter().chain(GROUP_DEFAULT_KEYS);
     BROKER_KEYS
         .iter()
+        .chain(LOG_DIR_KEYS)
+        .chain(REQUEST_KEYS)
         .chain(CLUSTER_KEYS)
         .chain(TIMEOUT_KEYS)
         .chain(TRANSACTION_KEYS)

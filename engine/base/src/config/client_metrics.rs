@@ -6,53 +6,30 @@ use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use super::error::{ConfigError, ConfigErrorKind};
-use super::key::{ConfigKey, Effect, Kind, find, set_defaults, unknown};
+use super::key::{ConfigKey, Effect, I32_MAX, I32_MIN, find, keys, set_defaults, unknown};
 use crate::limits::CLIENT_METRICS_MATCHES_MAX;
 use crate::pattern::Pattern;
 
 /// Valid push intervals.
 const INTERVAL_MS: core::ops::RangeInclusive<u64> = 100..=3_600_000;
 
-pub(super) const CLIENT_METRICS_KEYS: &[ConfigKey<ClientMetricsConfig>] = &[
-    ConfigKey {
-        name: "interval.ms",
-        // The range is checked by `has_valid_interval`.
-        kind: Kind::Int(i32::MIN as i64, i32::MAX as i64),
-        default: Some("300000"),
-        synonyms: &[],
-        doc: "Interval between telemetry pushes.",
-        effect: Effect::Field(|config, value| {
-            config.interval_ms = u64::try_from(value.number()).unwrap_or(0);
-            Ok(())
-        }),
-    },
-    ConfigKey {
-        name: "match",
-        kind: Kind::List(&[]),
-        default: Some(""),
-        synonyms: &[],
-        doc: "Client selectors such as client_id=app.*, all of which must match. An empty list matches every \
-         client.",
-        effect: Effect::Field(|config, value| {
+pub(super) const CLIENT_METRICS_KEYS: &[ConfigKey<ClientMetricsConfig>] = keys! {
+    // The range is checked by `has_valid_interval`.
+    "interval.ms", Int(I32_MIN, I32_MAX) => Some("300000"),
+        "Interval between telemetry pushes.",
+        |config, value| config.interval_ms = u64::try_from(value.number()).unwrap_or(0);
+    "match", List(&[]) => Some(""),
+        "Client selectors such as client_id=app.*, all of which must match. An empty list matches every client.",
+        |config, value| {
             if value.list().len() > CLIENT_METRICS_MATCHES_MAX {
                 return Err(format!("more than {CLIENT_METRICS_MATCHES_MAX} patterns").into());
             }
             config.matches = value.list().iter().map(|text| parse_match(text)).collect::<Result<_, _>>()?;
-            Ok(())
-        }),
-    },
-    ConfigKey {
-        name: "metrics",
-        kind: Kind::List(&[]),
-        default: Some(""),
-        synonyms: &[],
-        doc: "Name prefixes of the metrics to collect, or * for all.",
-        effect: Effect::Field(|config, value| {
-            config.metrics = value.list().iter().flat_map(|text| split_list(text)).collect();
-            Ok(())
-        }),
-    },
-];
+        };
+    "metrics", List(&[]) => Some(""),
+        "Name prefixes of the metrics to collect, or * for all.",
+        |config, value| config.metrics = value.list().iter().flat_map(|text| split_list(text)).collect();
+};
 
 /// A parsed client metrics subscription.
 #[derive(Clone, Debug)]

@@ -108,7 +108,7 @@ pub fn describe_topic(
         let implied_value = ScheduleConfig::implied_value(overrides, row.name).map(String::from);
         ConfigDescription {
             name: row.name.into(),
-            value: own_value.or(implied_value).or_else(|| broker.topic_default(row)),
+            value: own_value.or(implied_value).or_else(|| broker.values.topic_default(row)),
             source: synonyms.first().map_or(DEFAULT_SOURCE, |synonym| synonym.source),
             kind: row.kind,
             doc: documentation(row),
@@ -173,7 +173,7 @@ fn describe_resource<C>(
             synonyms.push(ConfigSynonym { name: row.name.into(), value: Some(default.into()), source: DEFAULT_SOURCE });
         }
 
-        let broker_value = names.iter().find_map(|name| broker.effective_value(name)).map(ToString::to_string);
+        let broker_value = names.iter().find_map(|name| broker.values.effective_value(name)).map(ToString::to_string);
         ConfigDescription {
             name: row.name.into(),
             value: own_value.or(broker_value).or_else(|| row.default.map(ToString::to_string)),
@@ -187,17 +187,15 @@ fn describe_resource<C>(
     table.iter().filter(|row| is_requested(row.name)).map(describe).collect()
 }
 
-impl BrokerConfig {
-    /// Returns the value of a broker key at one config source.
-    #[must_use]
-    pub fn value_at(&self, source: i8, name: &str) -> Option<String> {
-        let of = |values: &Values| values.get(name).map(ToString::to_string);
-        match source {
-            DYNAMIC_BROKER_SOURCE => of(&self.dynamic.per_broker.values),
-            DYNAMIC_DEFAULT_BROKER_SOURCE => of(&self.dynamic.cluster.values),
-            STATIC_BROKER_SOURCE => self.static_value(name),
-            _ => row(name)?.default.map(ToString::to_string),
-        }
+/// Returns the value of a broker key at one config source.
+#[must_use]
+pub fn value_at(broker: &BrokerConfig, source: i8, name: &str) -> Option<String> {
+    let of = |values: &Values| values.get(name).map(ToString::to_string);
+    match source {
+        DYNAMIC_BROKER_SOURCE => of(&broker.values.dynamic.per_broker.values),
+        DYNAMIC_DEFAULT_BROKER_SOURCE => of(&broker.values.dynamic.cluster.values),
+        STATIC_BROKER_SOURCE => broker.static_value(name),
+        _ => row(name)?.default.map(ToString::to_string),
     }
 }
 
@@ -209,11 +207,13 @@ pub fn describe_broker(broker: &BrokerConfig, is_requested: impl Fn(&str) -> boo
             // These are aliases.
             "node.id" | "broker.id" => Some(broker.node_id.to_string()),
             // The directory may come from the other key or from the command line.
-            "log.dir" | "log.dirs" => Some(broker.log_dirs().collect::<Vec<_>>().join(",")),
-            "socket.request.max.bytes" => Some(broker.request_bytes_max.to_string()),
-            name => {
-                broker.effective_value(name).map(ToString::to_string).or_else(|| row.default.map(ToString::to_string))
-            }
+            "log.dir" | "log.dirs" => Some(broker.log_dirs.paths().collect::<Vec<_>>().join(",")),
+            "socket.request.max.bytes" => Some(broker.network.request_bytes_max.to_string()),
+            name => broker
+                .values
+                .effective_value(name)
+                .map(ToString::to_string)
+                .or_else(|| row.default.map(ToString::to_string)),
         };
         ConfigDescription {
             name: row.name.into(),
@@ -226,16 +226,16 @@ pub fn describe_broker(broker: &BrokerConfig, is_requested: impl Fn(&str) -> boo
         }
     };
 
-    let is_shown = |name: &str| !SHOWN_WHEN_SET.contains(&name) || broker.effective_value(name).is_some();
+    let is_shown = |name: &str| !SHOWN_WHEN_SET.contains(&name) || broker.values.effective_value(name).is_some();
     let mut described: Vec<_> =
         rows().filter(|row| is_requested(row.name) && is_shown(row.name)).map(describe).collect();
 
-    let own = &broker.dynamic.per_broker;
-    let cluster = &broker.dynamic.cluster;
+    let own = &broker.values.dynamic.per_broker;
+    let cluster = &broker.values.dynamic.cluster;
     let levels = [
         (&own.per_listener, DYNAMIC_BROKER_SOURCE),
         (&cluster.per_listener, DYNAMIC_DEFAULT_BROKER_SOURCE),
-        (&broker.per_listener, STATIC_BROKER_SOURCE),
+        (&broker.values.per_listener, STATIC_BROKER_SOURCE),
     ];
     let prefixed: BTreeSet<_> = levels.iter().flat_map(|(values, _)| values.keys()).collect();
     for name in prefixed.into_iter().filter(|name| is_requested(name)) {
@@ -295,7 +295,7 @@ pub fn describe_cluster(broker: &BrokerConfig, is_requested: impl Fn(&str) -> bo
             synonyms,
         }
     };
-    let cluster = &broker.dynamic.cluster;
+    let cluster = &broker.values.dynamic.cluster;
     let mut described: Vec<_> = cluster.values.iter().filter(|(name, _)| is_requested(name)).map(describe).collect();
     for name in cluster.per_listener.keys().filter(|name| is_requested(name)) {
         let mut prefixed = describe_prefixed(broker, name, &[(&cluster.per_listener, DYNAMIC_DEFAULT_BROKER_SOURCE)]);
@@ -334,7 +334,7 @@ fn broker_synonyms(broker: &BrokerConfig, names: &[&'static str], from: &str) ->
     let mut synonyms = Vec::new();
     for source in [DYNAMIC_BROKER_SOURCE, DYNAMIC_DEFAULT_BROKER_SOURCE, STATIC_BROKER_SOURCE, DEFAULT_SOURCE] {
         for &name in names {
-            let Some(value) = broker.value_at(source, name) else { continue };
+            let Some(value) = value_at(broker, source, name) else { continue };
             if synonyms.is_empty() && name != from {
                 continue;
             }

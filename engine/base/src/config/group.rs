@@ -3,10 +3,8 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use Kind::{AnyCase, Boolean, Choice, Int, List, Text};
-
 use super::error::ConfigErrorKind;
-use super::key::{ConfigKey, Effect, Kind, Synonym, Value, find, set_defaults};
+use super::key::{ConfigKey, Effect, I32_MAX, Kind, Value, find, keys, set_defaults};
 
 /// The effective configuration of one group.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -122,31 +120,6 @@ pub(super) const INTERNAL_GROUP_KEYS: &[&str] = &[
     "streams.num.warmup.replicas",
     "streams.task.offset.interval.ms",
 ];
-
-const I32_MAX: i64 = i32::MAX as i64;
-
-/// Builds a table from `name, type => default, of broker synonym, documentation, setter;` entries. A key
-/// without a setter has no effect.
-macro_rules! keys {
-    ($($name:literal, $kind:expr => $default:expr $(, of $synonym:literal)?, $doc:literal
-        $(, |$config:ident, $value:ident| $set:expr)?;)*) => {
-        &[$(ConfigKey {
-            name: $name,
-            kind: $kind,
-            default: $default,
-            synonyms: &[$(Synonym { name: $synonym, factor: 1 })?],
-            doc: $doc,
-            effect: keys!(@effect $(|$config, $value| $set)?),
-        }),*]
-    };
-    (@effect) => { Effect::Ignored };
-    (@effect |$config:ident, $value:ident| $set:expr) => {
-        Effect::Field(|$config, $value| {
-            $set;
-            Ok(())
-        })
-    };
-}
 
 pub(super) const GROUP_KEYS: &[ConfigKey<GroupConfig>] = keys! {
     "consumer.assignment.interval.ms", Int(0, I32_MAX) => Some("1000"), of "group.consumer.assignment.interval.ms",

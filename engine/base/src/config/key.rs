@@ -7,6 +7,45 @@ use core::fmt;
 
 use super::error::{ConfigError, ConfigErrorKind};
 
+pub(super) const I32_MIN: i64 = i32::MIN as i64;
+pub(super) const I32_MAX: i64 = i32::MAX as i64;
+
+/// Builds a table of [`ConfigKey`]s from entries `name, kind => default, of synonyms, documentation, effect;`.
+///
+/// The synonyms are optional, as in `of "log.roll.ms" | "log.roll.hours" * HOUR_MS`. The effect is one of:
+/// - `|config, value| statement`: a setter, which may return an error.
+/// - `LookedUp`: the value is read by name when it is needed.
+/// - `TopicDefault`: see [`Effect::TopicDefault`].
+/// - Nothing: the key is ignored.
+macro_rules! keys {
+    ($(
+        $name:expr, $kind:expr => $default:expr $(, of $($synonym:literal $(* $factor:ident)?)|+)?,
+        $doc:literal $(, $effect:ident)? $(, |$config:pat_param, $value:ident| $set:expr)?;
+    )*) => {{
+        use $crate::config::Kind::*;
+        &[$($crate::config::ConfigKey {
+            name: $name,
+            kind: $kind,
+            default: $default,
+            synonyms: &[$($($crate::config::Synonym { name: $synonym, factor: keys!(@factor $($factor)?) }),+)?],
+            doc: $doc,
+            effect: keys!(@effect $($effect)? $(|$config, $value| $set)?),
+        }),*]
+    }};
+    (@factor) => { 1 };
+    (@factor $factor:ident) => { $factor };
+    (@effect) => { $crate::config::Effect::Ignored };
+    (@effect TopicDefault) => { $crate::config::Effect::TopicDefault };
+    (@effect LookedUp) => { $crate::config::Effect::Field(|_, _| Ok(())) };
+    (@effect |$config:pat_param, $value:ident| $set:expr) => {
+        $crate::config::Effect::Field(|$config, $value| {
+            $set;
+            Ok(())
+        })
+    };
+}
+pub(super) use keys;
+
 /// Definition of a key of the configuration type `C`.
 pub struct ConfigKey<C: 'static> {
     /// Key name. Corelog-specific names start with `corelog.`.

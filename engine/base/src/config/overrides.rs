@@ -190,7 +190,7 @@ fn check_bounds(broker: &BrokerConfig, name: &str, value: i64) -> Result<(), Con
 
 /// Returns the effective value of an integer broker key.
 fn broker_number(broker: &BrokerConfig, name: &str) -> Option<i64> {
-    match broker.effective_value(name) {
+    match broker.values.effective_value(name) {
         Some(Value::Number(number)) => Some(*number),
         _ => row(name)?.default?.parse().ok(),
     }

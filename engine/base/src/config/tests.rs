@@ -80,15 +80,15 @@ fn defaults_match_kafka() {
     assert_eq!(config.node_id, 1);
     assert_eq!(config.listeners.iter().next().unwrap().endpoint.to_string(), "127.0.0.1:9092");
     assert_eq!(config.listeners.advertised("PLAINTEXT"), None);
-    assert_eq!(config.data_dir, "./corelog-data");
-    assert_eq!((config.num_partitions, config.default_replication_factor), (1, 1));
-    assert!(config.auto_create_topics && config.delete_topics);
-    assert_eq!(config.request_bytes_max, 100 << 20);
-    assert_eq!(config.connections_idle_ms_max, Some(600_000));
-    assert_eq!(config.fetch_bytes_max, 57_671_680);
-    assert_eq!(config.fetch_sessions_max, 1000);
+    assert_eq!(config.log_dirs.data_dir, "./corelog-data");
+    assert_eq!((config.topics.num_partitions, config.topics.replication_factor), (1, 1));
+    assert!(config.topics.auto_create && config.topics.allows_deletion);
+    assert_eq!(config.network.request_bytes_max, 100 << 20);
+    assert_eq!(config.network.idle_ms_max, Some(600_000));
+    assert_eq!(config.fetch.bytes_max, 57_671_680);
+    assert_eq!(config.fetch.sessions_max, 1000);
     assert_eq!(config.retention_check_interval_ms, 300_000);
-    assert_eq!(config.producer_id_expiration_ms, 86_400_000);
+    assert_eq!(config.producers.expiration_ms, 86_400_000);
     assert_eq!(config.journal.file_bytes, 64 << 20);
     assert_eq!(config.journal.files_max, 4);
     let topic = &config.topic_defaults;
@@ -236,7 +236,10 @@ fn message_size_is_bounded_only_by_memory() {
     };
     for (bytes, enforced) in [("50000000", 50_000_000), ("134217728", 128 << 20), ("2147483647", 128 << 20)] {
         let config = broker(512, bytes);
-        assert_eq!((config.topic_defaults.message_bytes_max(), config.request_bytes_max), (enforced, 100 << 20));
+        assert_eq!(
+            (config.topic_defaults.message_bytes_max(), config.network.request_bytes_max),
+            (enforced, 100 << 20)
+        );
         assert_eq!(config.check_message_bytes(), Ok(()), "no request can hold a larger batch");
     }
     let warning = "message.max.bytes: the broker limit is 33554432 bytes; 50000000 bytes need --memory 191MiB";
@@ -249,7 +252,8 @@ fn cordoned_log_dirs_get_no_partitions() {
     let usable = |cordoned| {
         configured(&[("log.dirs", "/a,/b,/a/,/c"), ("log.dir", "/d"), ("cordoned.log.dirs", cordoned)])
             .unwrap()
-            .usable_log_dirs()
+            .log_dirs
+            .usable()
     };
     assert_eq!(["", "/b/", "*"].map(usable), [&[0, 1, 2][..], &[0, 2], &[0, 1, 2]]);
     assert!(rejection(&[("log.dirs", "")]).contains("must not be empty"));
@@ -329,8 +333,8 @@ fn ignored_keys_are_accepted_and_listed() {
     let unused: Vec<_> = config.unused().collect();
     let expected = ["listener.name.internal.num.network.threads", "num.network.threads", "zookeeper.connect"];
     assert_eq!(unused, expected);
-    assert_eq!(config.explicit("num.partitions").as_deref(), Some("4"));
-    assert_eq!(config.explicit("node.id"), None);
+    assert_eq!(config.values.explicit("num.partitions").as_deref(), Some("4"));
+    assert_eq!(config.values.explicit("node.id"), None);
 }
 
 #[test]
@@ -443,7 +447,10 @@ fn memory_is_split_among_shards() {
     assert_eq!(part.memory.reads * 4, whole.memory.reads);
     assert_eq!(part.memory.dirty * 4, whole.memory.dirty);
     assert_eq!(part.journal.files_max * 4, whole.journal.files_max);
-    assert_eq!((part.memory.frames, part.request_bytes_max), (whole.memory.frames, whole.request_bytes_max));
+    assert_eq!(
+        (part.memory.frames, part.network.request_bytes_max),
+        (whole.memory.frames, whole.network.request_bytes_max)
+    );
     let few = configured(&[("corelog.journal.files.max", "7")]).unwrap().for_shard(4);
     assert_eq!(few.journal.files_max, 7, "an explicit count applies per shard");
     let small = configured(&[("corelog.memory.bytes", "67108864")]).unwrap().for_shard(2);
@@ -477,9 +484,9 @@ fn resource_keys_take_effect() {
         config.set(key, value).unwrap();
     }
     assert_eq!(config.unused().count(), 0);
-    assert_eq!(config.queued_request_bytes_max(), 5_000_000);
+    assert_eq!(config.network.queued_bytes_max, 5_000_000);
     let expected = SocketOptions { send_buffer_bytes: None, receive_buffer_bytes: Some(1 << 20), backlog: Some(500) };
-    assert_eq!(config.socket_options, expected);
+    assert_eq!(config.network.socket_options, expected);
 
     assert!(!config.cleaner.is_enabled);
     assert_eq!(config.set_dynamic(&overrides(&[("log.cleaner.threads", "2")]), &overrides(&[])), []);

@@ -1,25 +1,32 @@
-//! Fixed-size log-linear latency histogram.
+//! Log-linear latency histogram.
 //!
-//! A bucket's width is at most a quarter of its lower bound, which limits the quantile error to 25%.
+//! A bucket's width is at most 1/16 of its lower bound, so its midpoint is within 1/32 of each sample.
+//!
+//! The `hdrhistogram` crate takes three times the instructions per sample. With three samples per request, that is more
+//! than the tolerance of the hot paths.
+
+use alloc::vec::Vec;
 
 /// Base-2 logarithm of the number of buckets per power of two.
-const SUB_BUCKETS_LOG2: u32 = 2;
+const SUB_BUCKETS_LOG2: u32 = 4;
 const SUB_BUCKETS: u64 = 1 << SUB_BUCKETS_LOG2;
 /// Values of 2^27 µs (134 s) and above fall in the last bucket.
 const OCTAVE_MAX: u32 = 27;
 /// Number of buckets.
-pub const BUCKETS: usize = (((OCTAVE_MAX - SUB_BUCKETS_LOG2) as usize + 1) << SUB_BUCKETS_LOG2) + 1;
+const BUCKETS: usize = (((OCTAVE_MAX - SUB_BUCKETS_LOG2) as usize + 1) << SUB_BUCKETS_LOG2) + 1;
 
 /// Histogram of durations in microseconds. Other quantities, such as sizes, keep their own unit.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Histogram {
-    buckets: [u64; BUCKETS],
+    /// Ends with the highest bucket in use, so that the copies in snapshots are small.
+    buckets: Vec<u64>,
     sum_us: u64,
 }
 
 impl Default for Histogram {
     fn default() -> Self {
-        Self { buckets: [0; BUCKETS], sum_us: 0 }
+        // With this capacity, recording never allocates.
+        Self { buckets: Vec::with_capacity(BUCKETS), sum_us: 0 }
     }
 }
 
@@ -27,12 +34,23 @@ impl Histogram {
     /// Records one sample.
     #[inline]
     pub fn record(&mut self, time_us: u64) {
-        self.buckets[bucket_of(time_us)] += 1;
+        let bucket = bucket_of(time_us);
+        match self.buckets.get_mut(bucket) {
+            Some(samples) => *samples += 1,
+            None => self.record_highest(bucket),
+        }
         self.sum_us = self.sum_us.wrapping_add(time_us);
+    }
+
+    #[cold]
+    fn record_highest(&mut self, bucket: usize) {
+        self.buckets.resize(bucket, 0);
+        self.buckets.push(1);
     }
 
     /// Adds the samples of `other`.
     pub fn add(&mut self, other: &Self) {
+        self.buckets.resize(self.buckets.len().max(other.buckets.len()), 0);
         for (ours, theirs) in self.buckets.iter_mut().zip(&other.buckets) {
             *ours += theirs;
         }
@@ -63,7 +81,7 @@ impl Histogram {
     /// Returns the number of samples below `limit_us`, which must be a power of two.
     pub fn below(&self, limit_us: u64) -> u64 {
         assert!(limit_us.is_power_of_two(), "buckets begin at powers of two");
-        self.buckets[..bucket_of(limit_us)].iter().sum()
+        self.buckets.iter().take(bucket_of(limit_us)).sum()
     }
 
     /// Returns the midpoint of the bucket that contains a quantile (0 to 1), or `None` if there are no samples.
@@ -90,7 +108,7 @@ impl Histogram {
     }
 }
 
-/// Returns the index of the bucket for a value: its power of two, and the two bits after the leading one.
+/// Returns the index of the bucket for a value: its power of two, and the bits after the leading one.
 #[inline]
 fn bucket_of(time_us: u64) -> usize {
     if time_us < SUB_BUCKETS {
@@ -138,7 +156,7 @@ mod tests {
         assert_eq!((histogram.count(), histogram.sum_us()), (10_000, 50_005_000));
         for (fraction, exact) in [(0.0001, 1.0), (0.5, 5_000.0), (0.99, 9_900.0), (1.0, 10_000.0)] {
             let found = histogram.quantile_us(fraction).unwrap() as f64;
-            assert!((found - exact).abs() <= exact / SUB_BUCKETS as f64, "{fraction}: {found} instead of {exact}");
+            assert!((found - exact).abs() <= exact / 32.0, "{fraction}: {found} instead of {exact}");
         }
         assert_eq!((histogram.below(1), histogram.below(1_024), histogram.below(1 << 40)), (0, 1_023, 10_000));
     }

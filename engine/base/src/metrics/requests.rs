@@ -3,7 +3,6 @@
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
-use alloc::vec;
 
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::{ErrorCode, ErrorCounts};
@@ -98,7 +97,7 @@ pub struct RequestStats {
 
 impl Default for RequestStats {
     fn default() -> Self {
-        Self { apis: vec![ApiStats::default(); ApiKey::ALL.len()].into_boxed_slice() }
+        Self { apis: ApiKey::ALL.iter().map(|_| ApiStats::default()).collect() }
     }
 }
 

@@ -114,7 +114,7 @@ impl Services {
         Self {
             identity,
             high_watermarks: RemoteHighWatermarks::default(),
-            sessions: FetchSessions::new(config.fetch_sessions_max, session_bytes_max, seed),
+            sessions: FetchSessions::new(config.fetch.sessions_max, session_bytes_max, seed),
             described: DescribedBytes::default(),
             producer_ids: ProducerIds::default(),
             topic_creator: TopicCreator::new(seed),

@@ -80,7 +80,7 @@ pub(crate) fn not_leader_error(
     client_epoch: i32,
 ) -> ErrorCode {
     let node = BrokerId(cx.config.node_id);
-    let offline = cx.config.offline_replicas.get(&(topic.id(), assignment.index.0));
+    let offline = cx.config.log_dirs.offline_replicas.get(&(topic.id(), assignment.index.0));
     let is_follower = assignment.replicas.contains(&node);
     if offline.is_some_and(|identity| assignment.has_replica(node, *identity)) {
         ErrorCode::KAFKA_STORAGE_ERROR

@@ -4,7 +4,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use corelog_base::config::BrokerConfig;
+use corelog_base::config::{BrokerConfig, broker_facts};
 use corelog_base::ids::Ids;
 use corelog_base::io::{Action, IoResult, OpId, Step};
 use corelog_base::types::{Durability, METADATA_SHARD, ShardId, ShardTopology};
@@ -77,7 +77,7 @@ impl MetadataRecovery<'_> {
         assert_eq!(config.listeners.iter().count(), self.options.advertised.len(), "one address per listener");
         let broker = self.broker_image(metadata.local(), config);
 
-        let mut records = config.initial_user_records.clone();
+        let mut records = config.sasl.initial_user_records.clone();
         records.extend(changed_facts(metadata, config, &broker));
         if let Some(partitions) = self.storage.lost_replicas()
             && !partitions.is_empty()
@@ -294,7 +294,7 @@ fn changed_facts(metadata: &MetadataLog, config: &BrokerConfig, broker: &BrokerI
     // A cluster may have the entries of a previous disk, which the local image lacks.
     let is_unknown = !metadata.is_sole_member() && metadata.local().last_registration(image).is_none();
 
-    let mut facts = config.broker_facts();
-    facts.push(broker.offline_replicas_fact(&config.offline_replicas));
+    let mut facts = broker_facts(config);
+    facts.push(broker.offline_replicas_fact(&config.log_dirs.offline_replicas));
     facts.into_iter().filter(|fact| is_unknown || !image.facts().contains(fact)).map(MetadataRecord::Fact).collect()
 }

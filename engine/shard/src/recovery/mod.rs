@@ -157,7 +157,10 @@ fn recover_directory(
     let mut recovery = MetadataRecovery { storage, options };
 
     // The superblock determines the layout and the sizes of the journal files, whatever the configuration says.
-    config.check_cordoned(&config.explicit(CORDONED_LOG_DIRS).unwrap_or_default()).map_err(start_error)?;
+    config
+        .log_dirs
+        .check_cordoned(&config.values.explicit(CORDONED_LOG_DIRS).unwrap_or_default())
+        .map_err(start_error)?;
     let new = NewDirectory {
         node_id: config.node_id,
         shards: options.shards,
@@ -191,7 +194,7 @@ fn recover_directory(
 
     // From here on, the metadata log may be written.
     let mut entropy = Entropy::new(&options.entropy, NO_SHARD);
-    config.initial_user_records = initial_users(&config, metadata.image().credentials(), &mut entropy);
+    config.sasl.initial_user_records = initial_users(&config, metadata.image().credentials(), &mut entropy);
     let registration = recovery.register(&mut metadata, &config)?;
     apply_leader_epochs(metadata.image(), &mut logs);
     if metadata.is_sole_member() {

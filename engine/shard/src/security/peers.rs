@@ -91,7 +91,7 @@ impl PeerAuthenticator {
 
         let mut this = Self {
             config: config.sasl.clone(),
-            listeners: config.sasl_listeners().expect("the configuration is validated"),
+            listeners: SaslListener::all(config).expect("the configuration is validated"),
             own_users,
             first_users,
             credentials: Credentials::default(),

@@ -55,7 +55,7 @@ pub(crate) fn initial_users(
     existing: &Credentials,
     entropy: &mut Entropy,
 ) -> Vec<MetadataRecord> {
-    let configured = config.initial_credentials();
+    let configured = InitialCredential::all(config);
     if configured.is_empty() || existing.scram_users().len() > 0 {
         return Vec::new();
     }

@@ -89,7 +89,7 @@ pub(super) struct Authenticator {
 
 impl Authenticator {
     pub(super) fn new(config: &BrokerConfig) -> Self {
-        Self { listeners: config.sasl_listeners().expect("the configuration is validated"), ..Self::default() }
+        Self { listeners: SaslListener::all(config).expect("the configuration is validated"), ..Self::default() }
     }
 
     /// Registers a new connection. Returns whether it must authenticate.

@@ -120,5 +120,5 @@ fn pop_due(timers: &mut Timers, now: Instant) -> Option<ConnectionId> {
 }
 
 fn idle_timeout(cx: &Context<'_>) -> Option<Micros> {
-    Some(Micros::from_millis(cx.config.connections_idle_ms_max?))
+    Some(Micros::from_millis(cx.config.network.idle_ms_max?))
 }

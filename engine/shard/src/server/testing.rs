@@ -110,7 +110,7 @@ impl TestBroker {
             config.set(key, "1048576").unwrap();
         }
         config.set("corelog.segment.bytes.min", "1").unwrap();
-        config.connection_move_requests = 0;
+        config.network.move_requests = 0;
         change(&mut config);
         Self::start(empty_disk(), config, 1)
     }
@@ -231,7 +231,7 @@ impl TestBroker {
         self.shard().topology().control_id()
     }
 
-    fn shard_mut(&mut self, index: u16) -> &mut Shard {
+    pub(crate) fn shard_mut(&mut self, index: u16) -> &mut Shard {
         self.machines[usize::from(index)].as_shard_mut().expect("the shards come first")
     }
 

@@ -373,7 +373,7 @@ fn cancelled_reads_are_charged_until_they_finish() {
 
 #[test]
 fn idle_connections_are_closed() {
-    let mut host = TestBroker::with(|config| config.connections_idle_ms_max = Some(10_000));
+    let mut host = TestBroker::with(|config| config.network.idle_ms_max = Some(10_000));
     host.create_topic("t", 1, &[]);
     let idle = host.open(1);
     let polling = host.open(2);

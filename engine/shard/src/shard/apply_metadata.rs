@@ -38,7 +38,7 @@ impl Shard {
             self.apply_delta(now, delta, actions);
         }
         self.logs.set_metadata_offset(self.metadata.image().offset().0);
-        if self.topology.is_metadata_shard() && !self.config.offline_replicas.is_empty() {
+        if self.topology.is_metadata_shard() && !self.config.log_dirs.offline_replicas.is_empty() {
             self.review_offline_replicas(actions);
         }
 
@@ -49,7 +49,7 @@ impl Shard {
     /// Tells the node when nothing in its offline log directories is needed any more, so that they can be replaced.
     fn review_offline_replicas(&self, actions: &mut Vec<Action>) {
         let image = self.metadata.image();
-        let mut offline = self.config.offline_replicas.iter();
+        let mut offline = self.config.log_dirs.offline_replicas.iter();
         if !offline.any(|(key, identity)| image.has_replica(self.node, *key, *identity)) {
             actions.push(Action::ReleaseOfflineDirs);
         }
@@ -211,9 +211,9 @@ impl Shard {
             actions.push(Action::Log { level: LogLevel::Warn, message });
         }
 
-        self.logs.log_dirs.usable = self.config.usable_log_dirs();
-        self.logs.set_move_rate(self.config.move_throttle);
-        self.logs.set_producer_expiration(self.config.producer_id_expiration_ms);
+        self.logs.log_dirs.usable = self.config.log_dirs.usable();
+        self.logs.set_move_rate(self.config.log_dirs.move_throttle);
+        self.logs.set_producer_expiration(self.config.producers.expiration_ms);
         self.logs.set_cleaner(self.config.cleaner);
         self.logs.set_backlog_limit(self.config.journal.backlog_bytes_max);
 

@@ -71,7 +71,7 @@ impl Shard {
             server: self.server_stats(),
             replication: ReplicationStats {
                 offline_log_dirs: if self.topology.is_metadata_shard() {
-                    self.config.offline_log_dirs.iter().count() as u64
+                    self.config.log_dirs.offline.iter().count() as u64
                 } else {
                     0
                 },

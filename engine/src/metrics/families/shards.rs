@@ -84,7 +84,7 @@ const COUNTERS: &[ShardFamily] = &[
 
 const GAUGES: &[ShardFamily] = &[
     ("corelog_shard_ring_in_flight", "Operations in flight on the ring.", |reactor| reactor.ring_in_flight),
-    ("corelog_shard_ring_backlog", "Operations waiting for submission queue space.", |reactor| reactor.ring_backlog),
+    ("corelog_shard_ring_backlog", "Operations waiting for submission queue space.", |reactor| reactor.ring_overflow),
     ("corelog_shard_connections", "Open connections.", |reactor| reactor.connections),
     ("corelog_shard_frames_waiting", "Requests over 16 KiB waiting for memory.", |reactor| reactor.frames_waiting),
     ("corelog_shard_requests_waiting", "Delayed operations in the purgatory.", |reactor| {

@@ -61,7 +61,7 @@ impl DataDirectory {
         let mut superblock = open_superblock(recovery, wanted, metadata_dir)?;
         superblock.choose_secret_tag(secret);
         let contents = superblock.contents();
-        recovery.report.cluster_id = config.public_cluster_id(ClusterId(contents.cluster_id)).map_err(start_error)?;
+        recovery.report.cluster_id = config.cluster_id.public(ClusterId(contents.cluster_id)).map_err(start_error)?;
 
         let dirs = LogDirStates::open(recovery, config, contents)?;
         let offline = OfflineReplicas::read(recovery, contents)?;
@@ -285,18 +285,18 @@ impl DataDirectory {
 
     /// Passes the offline log directories and replicas on to the shards and the operator.
     fn publish_offline_dirs(&self, recovery: &mut Recovery<'_>, config: &mut BrokerConfig) {
-        config.offline_log_dirs = self.dirs.offline;
-        config.offline_replicas = self.offline.current.clone();
+        config.log_dirs.offline = self.dirs.offline;
+        config.log_dirs.offline_replicas = self.offline.current.clone();
         recovery.report.has_offline_replicas = !self.offline.current.is_empty();
         recovery.report.offline_log_dirs = self.dirs.offline;
 
-        for path in self.dirs.drained.iter().filter_map(|number| config.log_dirs().nth(number.into())) {
+        for path in self.dirs.drained.iter().filter_map(|number| config.log_dirs.paths().nth(number.into())) {
             let line = format!("log directory {path} is drained: it has no replica and no journal");
             recovery.report.lines.push((LogLevel::Info, line));
         }
 
         let paths: Vec<_> =
-            self.dirs.offline.iter().filter_map(|number| config.log_dirs().nth(number.into())).collect();
+            self.dirs.offline.iter().filter_map(|number| config.log_dirs.paths().nth(number.into())).collect();
         if !paths.is_empty() {
             let line = format!(
                 "log directory {} is offline, with {} replicas whose segments or journal it has; repair it and restart, or \

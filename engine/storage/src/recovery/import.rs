@@ -35,13 +35,13 @@ pub fn import(
 
     let steps = [paths::TOPICS, paths::METADATA].map(|path| Step::CreateDir { path: path.into(), is_new: false });
     run_chain(recovery.disk, steps).map_err(start_error)?;
-    for number in 1..config.log_dir_count() {
+    for number in 1..config.log_dirs.count() {
         write_marker(recovery, number, LogDirMarker { directory_id: new.directory_id, number })?;
     }
 
     let none = LogDirSet::default();
     superblock
-        .change_layout(recovery.disk, &mut recovery.ids, new.shards, config.log_dir_count(), none, false)
+        .change_layout(recovery.disk, &mut recovery.ids, new.shards, config.log_dirs.count(), none, false)
         .map_err(start_error)?;
     let layout = Layout::of(superblock.contents(), none)?;
 

@@ -40,8 +40,8 @@ impl LogDirStates {
         contents: &Contents,
     ) -> Result<Self, StartError> {
         let mut dirs = Self {
-            count: config.log_dir_count(),
-            offline: config.offline_log_dirs,
+            count: config.log_dirs.count(),
+            offline: config.log_dirs.offline,
             drained: LogDirSet::default(),
             is_replacing: false,
         };
@@ -49,10 +49,10 @@ impl LogDirStates {
             return Err(start_error(format!(
                 "the broker has {} log directories, but log.dirs names only {}; the links in {} show where they were. To \
                  remove one, cordon it, move its replicas, and restart once before",
-                contents.log_dirs, dirs.count, config.data_dir
+                contents.log_dirs, dirs.count, config.log_dirs.data_dir
             )));
         }
-        for (path, number) in config.log_dirs().zip(0..=u8::MAX).skip(1) {
+        for (path, number) in config.log_dirs.paths().zip(0..=u8::MAX).skip(1) {
             if dirs.offline.contains(number) {
                 continue;
             }
@@ -67,7 +67,7 @@ impl LogDirStates {
                 let message = format!(
                     "log directory {path} is newer than {} (partial restore?); restore all log directories from one \
                      backup, into empty directories",
-                    config.data_dir
+                    config.log_dirs.data_dir
                 );
                 return Err(StartError { message, kind: StartErrorKind::Corrupt });
             }
@@ -99,9 +99,9 @@ impl LogDirStates {
 
         // It is unknown which offline directory has a replica, so none is given up while a failed one may come back.
         dirs.is_replacing = recovery.accepts_loss && !dirs.offline.is_empty();
-        if dirs.is_replacing && !config.offline_log_dirs.is_empty() {
+        if dirs.is_replacing && !config.log_dirs.offline.is_empty() {
             dirs.is_replacing = false;
-            if dirs.offline != config.offline_log_dirs {
+            if dirs.offline != config.log_dirs.offline {
                 recovery.report.warn("no empty log directory is initialized while another one has failed".into());
             }
         }
@@ -138,7 +138,7 @@ impl LogDirStates {
         recovery: &mut Recovery<'_>,
         config: &BrokerConfig,
     ) -> Result<(), StartError> {
-        let usable = config.usable_log_dirs();
+        let usable = config.log_dirs.usable();
         for number in self.online().skip(1).filter(|number| !usable.contains(number)) {
             let entries = recovery.disk.list(&paths::topics(number)).map_err(start_error)?;
             if !entries.iter().any(|entry| paths::is_partition_dir(&entry.name)) {
@@ -153,7 +153,7 @@ impl LogDirStates {
         if self.is_replacing {
             self.offline
         } else if !has_offline_replicas {
-            self.offline.iter().filter(|number| config.replacement_log_dirs.contains(*number)).collect()
+            self.offline.iter().filter(|number| config.log_dirs.replacements.contains(*number)).collect()
         } else {
             LogDirSet::default()
         }

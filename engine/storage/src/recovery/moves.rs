@@ -100,7 +100,7 @@ pub(super) fn restart_moves(
     shards: &mut [(ShardTopology, LogStore)],
 ) -> Result<(), StartError> {
     for future in special_dirs(recovery, dirs)?.into_iter().filter(|dir| dir.suffix == FUTURE_SUFFIX) {
-        let is_offline = config.offline_replicas.contains_key(&(future.topic_id, future.index));
+        let is_offline = config.log_dirs.offline_replicas.contains_key(&(future.topic_id, future.index));
         let found = shards.iter_mut().find_map(|(_, logs)| Some((logs.find(future.topic_id, future.index)?, logs)));
         match found {
             Some((id, logs)) if !is_offline && logs.partition(id).log_dir() != future.log_dir => {
@@ -121,7 +121,7 @@ pub(super) fn refill(
     config: &BrokerConfig,
     shards: &mut [(ShardTopology, LogStore)],
 ) {
-    for (path, number) in config.log_dirs().zip(0..=u8::MAX).filter(|(_, number)| replaced.contains(*number)) {
+    for (path, number) in config.log_dirs.paths().zip(0..=u8::MAX).filter(|(_, number)| replaced.contains(*number)) {
         let mut count = 0;
         for (_, logs) in shards.iter_mut() {
             let misplaced = logs

@@ -58,9 +58,9 @@ impl StoreBuilder<'_> {
         let mut logs = LogStore::new(self.block, ids, journal, limits, write_back, Arc::clone(&self.device));
         logs.set_metadata_offset(image.offset().0);
         logs.was_journal_torn = was_journal_torn;
-        logs.log_dirs.usable = config.usable_log_dirs();
+        logs.log_dirs.usable = config.log_dirs.usable();
         logs.log_dirs.move_throttle = self.move_throttle.clone();
-        logs.set_move_rate(config.move_throttle);
+        logs.set_move_rate(config.log_dirs.move_throttle);
 
         for topic in image.topics() {
             let (topic_config, ignored) = config.topic_defaults.with_stored(topic.configs());
@@ -163,9 +163,9 @@ fn log_limits(config: &BrokerConfig, seed: u64) -> LogLimits {
         backlog_files_max: config.journal.backlog_files_max,
         scrub: config.scrub,
         retention_check_ms: config.expiration_check_interval_ms(),
-        producer_expiration_ms: config.producer_id_expiration_ms,
-        producer_expiration_min_ms: config.producer_id_expiration_min_ms,
-        producers_max: config.producer_states_max,
+        producer_expiration_ms: config.producers.expiration_ms,
+        producer_expiration_min_ms: config.producers.expiration_min_ms,
+        producers_max: config.producers.states_max,
         cleaner: config.cleaner,
         cleaner_bytes: config.memory.cleaner,
         syncfs_partitions_min: config.syncfs_partitions_min,

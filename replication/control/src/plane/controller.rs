@@ -11,6 +11,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_base::config::{ControllerDefaults, internal_replication_factors};
 use corelog_base::io::{LogLevel, PeerIdentity};
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::controller::{
@@ -410,15 +411,15 @@ impl Controller {
         if offset != self.tasks_offset {
             // A broker brings its first users when it registers. Those of a dedicated controller are for a new cluster.
             if image.brokers().is_empty() && image.credentials().scram_users().len() == 0 {
-                batches.push(expand_initial_users(image, cx.config.initial_user_records.clone()));
+                batches.push(expand_initial_users(image, cx.config.sasl.initial_user_records.clone()));
             }
             // The first value is permanent, so it waits for the configuration with which the node admits others.
             if cx.config.has_peers() {
                 batches.push(default_min_isr(image, cx.config.topic_defaults.min_insync_replicas.max(1) as u32));
             }
             batches.push(elect_unclean_leaders(image, BrokerId(cx.config.node_id), config.unclean_election_default));
-            batches.push(cx.config.controller_fact_changes(image));
-            for (topic, factor) in cx.config.internal_replication_factors(image) {
+            batches.push(ControllerDefaults::fact_changes(cx.config, image));
+            for (topic, factor) in internal_replication_factors(image) {
                 batches.push(grow_internal_topic(image, topic, factor));
             }
         }

@@ -145,11 +145,11 @@ impl Health {
 
 fn describe(cx: &Context<'_>, source: Source, latency: Micros) -> String {
     let ms = latency.as_millis();
-    let dir = |number: usize| cx.config.log_dirs().nth(number).unwrap_or(&cx.config.data_dir);
+    let dir = |number: usize| cx.config.log_dirs.paths().nth(number).unwrap_or(&cx.config.log_dirs.data_dir);
     match source {
         Source::MetadataLog => format!("writes to {} take {ms} ms or more", dir(0)),
         Source::Shard(index) => format!("shard {index} does not respond for {ms} ms"),
-        Source::Journal(_) if cx.config.log_dir_count() == 1 => format!("writes to {} take {ms} ms or more", dir(0)),
+        Source::Journal(_) if cx.config.log_dirs.count() == 1 => format!("writes to {} take {ms} ms or more", dir(0)),
         Source::Journal(index) => format!("writes to the journal of shard {index} take {ms} ms or more"),
         Source::LogDir(number) => format!("writes to {} take {ms} ms or more", dir(number.into())),
     }

@@ -36,8 +36,8 @@ impl Plan {
             // The last retry may be sent at the delivery timeout, and then be delayed.
             let window = plan.delivery_timeout + 2 * self.request_timeout;
             for node in &mut self.nodes {
-                node.config.producer_states_max = Some(limit);
-                node.config.producer_id_expiration_min_ms = window.as_millis() as u64;
+                node.config.producers.states_max = Some(limit);
+                node.config.producers.expiration_min_ms = window.as_millis() as u64;
             }
             let short_lived = EpochProducerPlan { interval: plan.interval / 10, is_short_lived: true, ..plan };
             added.extend([short_lived.clone(), short_lived]);
@@ -50,6 +50,6 @@ impl Plan {
 
     /// Returns true if the brokers may refuse new producers and evict idle ones.
     pub fn limits_producers(&self) -> bool {
-        self.nodes.iter().any(|node| node.config.producer_states_max.is_some())
+        self.nodes.iter().any(|node| node.config.producers.states_max.is_some())
     }
 }

@@ -183,7 +183,7 @@ impl World {
     fn start_without_log_dirs(&mut self, node: usize, mut disk: FaultDisk, options: &StartOptions) -> FaultDisk {
         for _ in 0..self.random.below(3) {
             let mut config = self.nodes[node].config.clone();
-            config.offline_log_dirs = self.random.one_of(&[&[1][..], &[2], &[1, 2]]).iter().copied().collect();
+            config.log_dirs.offline = self.random.one_of(&[&[1][..], &[2], &[1, 2]]).iter().copied().collect();
             match start_node(&mut disk, config, options) {
                 Ok(_) => self.report.increment("log directories: started with some offline"),
                 Err(_) if self.now_us < self.nodes[node].full_until || self.has_disk_faults() => {}

@@ -59,12 +59,12 @@ impl Plan {
             ] {
                 // Setting a key would recompute the limits that the plan has overridden.
                 let memory = config.memory;
-                let request_bytes_max = config.request_bytes_max;
+                let request_bytes_max = config.network.request_bytes_max;
                 let journal = config.journal;
                 let topic_defaults = config.topic_defaults.clone();
                 config.set(key, value).expect("the setting is valid");
                 config.memory = memory;
-                config.request_bytes_max = request_bytes_max;
+                config.network.request_bytes_max = request_bytes_max;
                 config.journal = journal;
                 config.topic_defaults = topic_defaults;
             }
@@ -111,7 +111,7 @@ pub(super) struct SaslState {
 impl SaslState {
     /// Returns `None` unless the plan uses SASL.
     pub(super) fn new(plan: &Plan) -> Option<Self> {
-        let lifetime_max_ms = plan.nodes[0].config.explicit("connections.max.reauth.ms")?.parse().ok()?;
+        let lifetime_max_ms = plan.nodes[0].config.values.explicit("connections.max.reauth.ms")?.parse().ok()?;
         let wall_ms = Arc::new(AtomicI64::new(super::START_TIME_MS));
         let clock = Arc::clone(&wall_ms);
         let token = move || Ok(format!("{}{SIGNATURE}", clock.load(Ordering::Relaxed) + TOKEN_LIFETIME_MS));

@@ -140,7 +140,7 @@ impl Model {
     /// Checks all partitions. One may have a further batch, whose acknowledgement a crash has prevented.
     fn verify(&self, node: &mut Node) {
         let offline = self.offline(node);
-        assert!(offline.is_empty() || !self.config.offline_log_dirs.is_empty(), "{offline:?} stay offline");
+        assert!(offline.is_empty() || !self.config.log_dirs.offline.is_empty(), "{offline:?} stay offline");
         for (partition, acknowledged) in (0..).zip(&self.acknowledged) {
             match self.fetch_all(node, partition) {
                 Ok(found) => {
@@ -196,7 +196,7 @@ impl Script {
         advance(node);
 
         // The few steps of a commit are the critical ones.
-        let paths = partition_dirs(&mut node.disk, model.config.offline_log_dirs);
+        let paths = partition_dirs(&mut node.disk, model.config.log_dirs.offline);
         let is_committing = paths.iter().any(|path| path.ends_with(paths::MOVED_SUFFIX));
         if random.below(if is_committing { stride.div_ceil(20) } else { stride }) > 0 {
             return;
@@ -209,7 +209,7 @@ impl Script {
         model.verify(&mut recovered);
         let has_strays = |paths: &[String]| paths.iter().any(|path| path.contains("stray"));
         assert!(
-            has_strays(&paths) || !has_strays(&partition_dirs(&mut recovered.disk, model.config.offline_log_dirs)),
+            has_strays(&paths) || !has_strays(&partition_dirs(&mut recovered.disk, model.config.log_dirs.offline)),
             "recovery has quarantined a directory"
         );
     }
@@ -258,7 +258,7 @@ impl Script {
         let response: AlterReplicaLogDirsResponse<'_> = decode(ApiKey::AlterReplicaLogDirs, 2, &reply);
         let error = response.results.first().unwrap().partitions.first().unwrap().error_code;
 
-        let is_possible = !self.needs.contains_key(&index) && !self.model.config.offline_log_dirs.contains(log_dir);
+        let is_possible = !self.needs.contains_key(&index) && !self.model.config.log_dirs.offline.contains(log_dir);
         assert_eq!(error, if is_possible { ErrorCode::NONE } else { ErrorCode::KAFKA_STORAGE_ERROR });
         is_possible
     }
@@ -284,7 +284,7 @@ impl Script {
         self.run_steps(20);
         self.node.run_until_idle();
 
-        for path in partition_dirs(&mut self.node.disk, self.model.config.offline_log_dirs) {
+        for path in partition_dirs(&mut self.node.disk, self.model.config.log_dirs.offline) {
             assert!(!path.contains(paths::FUTURE_SUFFIX) && !path.contains(paths::MOVED_SUFFIX), "{path} remains");
         }
     }
@@ -292,7 +292,7 @@ impl Script {
     /// Crashes, and restarts with these directories offline. Some recoveries are interrupted first.
     fn restart(&mut self, offline_dirs: LogDirSet) {
         // A replica may need its directory, the target of its move, and the directory of its shard's journal.
-        let in_use: Vec<u8> = self.model.config.offline_log_dirs.complement(3).collect();
+        let in_use: Vec<u8> = self.model.config.log_dirs.offline.complement(3).collect();
         for index in (0..PARTITIONS).filter(|index| !self.needs.contains_key(index)).collect::<Vec<_>>() {
             let shard = self.node.shard().topology().initial_owner(self.model.topic_id, index);
             let mut dirs = BTreeSet::from([self.log_dir_of(index), in_use[usize::from(shard.0) % in_use.len()]]);
@@ -305,7 +305,7 @@ impl Script {
         let offline_files = |disk: &FaultDisk| Vec::from_iter(offline_dirs.iter().map(|number| contents(disk, number)));
         let mut before = offline_files(&disk);
         let shards = 1 + self.random.below(3) as u32;
-        self.model.config.offline_log_dirs = offline_dirs;
+        self.model.config.log_dirs.offline = offline_dirs;
 
         for _ in 0..self.random.below(3) {
             let boundaries = self.model.start(disk.clone(), shards).disk.boundaries();
@@ -320,7 +320,7 @@ impl Script {
 
             // The directories may be back at the next start.
             let mut model = self.model.clone();
-            model.config.offline_log_dirs = LogDirSet::default();
+            model.config.log_dirs.offline = LogDirSet::default();
             model.verify(&mut model.start(disk.clone(), shards));
         }
 
@@ -352,7 +352,7 @@ impl Script {
                     assert_eq!(script.log_dir_of(index), log_dir);
                 }
                 13 if script.random.chance(40) => script.create_topic(),
-                14..16 => script.restart(script.model.config.offline_log_dirs),
+                14..16 => script.restart(script.model.config.log_dirs.offline),
                 16..22 if has_outages => {
                     let mut offline_dirs = LogDirSet::default();
                     for number in [1, 2] {
@@ -471,7 +471,7 @@ fn no_replica_needs_a_drained_directory() {
 
         // A layout with a drained directory is held for the replicas that need the third one.
         let mut model = script.model.clone();
-        model.config.offline_log_dirs.insert(2);
+        model.config.log_dirs.offline.insert(2);
         let mut node = model.start(script.node.disk.restart(seed), 3);
         model.verify(&mut node);
         script.node = script.model.start(node.disk.restart(seed), 3);

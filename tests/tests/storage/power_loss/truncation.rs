@@ -235,7 +235,7 @@ impl Script {
         for number in 1..=500 {
             let index = script.random.below(PARTITIONS);
             script.request(index, number);
-            if script.store.config.log_dir_count() > 1 && script.random.chance(8) {
+            if script.store.config.log_dirs.count() > 1 && script.random.chance(8) {
                 let log_dir = script.random.below(3) as u8;
                 script.store.logs.move_replica(script.ids[index], log_dir);
             }

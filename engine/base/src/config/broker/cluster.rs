@@ -9,10 +9,13 @@ use core::net::IpAddr;
 use corelog_metadata::ids::BrokerId;
 
 use super::BalancerMode;
-use super::keys::{field, optional};
-use super::tls::PEER_PROTOCOL;
+use super::internal_listeners::{NodeLogin, can_serve_clients, complete_controller_listener, has_node_logins};
+use super::keys::optional;
+use super::tls::{PEER_PROTOCOL, check_without_peer_secret};
 use super::{BrokerConfig, Endpoint, InternalListeners};
-use crate::config::{ConfigError, ConfigErrorKind, ConfigKey, Kind, Value};
+use crate::config::key::{I32_MAX, keys};
+use crate::config::{ConfigError, ConfigErrorKind, ConfigKey, Value};
+use crate::types::ListenerId;
 
 /// The peer listener of a node that names only its seeds.
 const DEFAULT_PEER_PORT: u16 = 9093;
@@ -20,7 +23,6 @@ const DEFAULT_PEER_PORT: u16 = 9093;
 const SECRET_BYTES_MIN: usize = 16;
 const RACK_AWARE_SELECTOR: &str = "org.apache.kafka.common.replica.RackAwareReplicaSelector";
 const LEADER_SELECTOR: &str = "org.apache.kafka.common.replica.LeaderSelector";
-const I32_MAX: i64 = i32::MAX as i64;
 
 /// The shared secret that authenticates the nodes of a cluster. Its `Debug` output is redacted.
 #[derive(Clone, PartialEq, Eq)]
@@ -107,8 +109,8 @@ impl BrokerConfig {
     /// the nodes cannot log in on a SASL listener.
     pub fn derive_cluster(&mut self, host_name: &str) -> Result<(), ConfigError> {
         let keys = &self.membership;
-        let is_broker = self.has_role("broker");
-        let is_controller = self.has_role("controller");
+        let is_broker = self.values.has_role("broker");
+        let is_controller = self.values.has_role("controller");
         let voters = keys.voters.iter().map(|(_, endpoint)| endpoint);
         let seeds: Vec<_> = keys.seeds.iter().chain(voters).chain(&keys.bootstrap_servers).cloned().collect();
         let has_peer_address = keys.listen.is_some() || keys.advertised.is_some() || !keys.seeds.is_empty();
@@ -121,16 +123,16 @@ impl BrokerConfig {
             return Err(ConfigError::new("corelog.peer.initial.voters", "contradicts controller.quorum.voters"));
         }
 
-        let has_peer_keys = has_peer_address || self.is_set(PEER_PROTOCOL);
-        let controller = if has_peer_keys { None } else { self.complete_controller_listener() };
+        let has_peer_keys = has_peer_address || self.values.is_set(PEER_PROTOCOL);
+        let controller = if has_peer_keys { None } else { complete_controller_listener(self) };
         let is_only_voter = !expects_others && self.is_only_voter(host_name);
         // A single node needs no login, so one whose settings have none admits no others.
-        let is_joinable = controller.is_some_and(|name| self.has_node_logins(name))
+        let is_joinable = controller.is_some_and(|name| has_node_logins(self, name))
             && self.listeners.controller().is_some_and(|listener| !listener.endpoint.is_loopback())
             && !seeds.iter().all(Endpoint::is_loopback);
         let is_alone = seeds.is_empty() || (is_only_voter && keys.secret.is_none() && !is_joinable);
         if is_broker && is_controller && !has_peer_address && is_alone {
-            let is_served = controller.is_some_and(|name| self.can_serve_clients(name));
+            let is_served = controller.is_some_and(|name| can_serve_clients(self, name));
             let listener = if is_served { self.listeners.controller() } else { None };
             self.client_only_controller = listener.and_then(|it| loopback_part(&it.endpoint));
             self.cluster = None;
@@ -152,16 +154,16 @@ impl BrokerConfig {
 
         let mut peer_listen = self.peer_listen(own_entry, !seeds.is_empty());
         let has_secret = keys.secret.is_some();
-        let authentication = if has_secret { Ok(()) } else { self.check_without_peer_secret(&peer_listen) };
+        let authentication = if has_secret { Ok(()) } else { check_without_peer_secret(self, &peer_listen) };
         let listeners = match controller {
-            Some(name) => Some(self.derive_internal_listeners(name, has_secret, authentication.is_ok())?),
+            Some(name) => Some(InternalListeners::new(self, name, has_secret, authentication.is_ok())?),
             None => authentication.map(|()| None)?,
         };
 
         let mut peer_advertised = self.peer_advertised(own_entry, &peer_listen, host_name);
         if listeners.is_some()
             && !is_controller
-            && let Some(listener) = self.listeners.inter_broker(&self.inter_broker_name())
+            && let Some(listener) = self.listeners.inter_broker(&self.values.inter_broker_name())
         {
             let (host, port) = self.listeners.resolve_advertised(listener, host_name, listener.endpoint.port);
             peer_listen = listener.endpoint.clone();
@@ -189,7 +191,7 @@ impl BrokerConfig {
 
         if let Some(listeners) = listeners {
             for name in listeners.inter_broker.iter().chain([&listeners.controller]) {
-                self.node_login(name)?;
+                NodeLogin::for_listener(self, name)?;
             }
         }
         Ok(())
@@ -228,6 +230,26 @@ impl BrokerConfig {
         }
     }
 
+    /// Returns the Kafka listeners between nodes, unless the node admits no others or has a peer listener.
+    #[must_use]
+    pub fn internal_listeners(&self) -> Option<&InternalListeners> {
+        self.cluster.as_ref()?.listeners.as_ref()
+    }
+
+    /// Returns the id of the listener on which this node accepts replicas besides clients.
+    #[must_use]
+    pub fn inter_broker_listener(&self) -> Option<ListenerId> {
+        let name = self.internal_listeners()?.inter_broker.as_ref()?;
+        (0..=u8::MAX).zip(self.listeners.iter()).find(|(_, it)| it.name == *name).map(|(id, _)| ListenerId(id))
+    }
+
+    /// Returns the id of the controller listener if Kafka clients can use it (KIP-919). It follows the client listeners.
+    #[must_use]
+    pub fn controller_listener(&self) -> Option<ListenerId> {
+        let is_served = self.client_only_controller.is_some() || self.internal_listeners()?.serves_controller_clients;
+        if is_served { Some(ListenerId(self.listeners.iter().count() as u8)) } else { None }
+    }
+
     /// Returns the address to listen on for other nodes. `own_entry` is this node's in `controller.quorum.voters`.
     fn peer_listen(&self, own_entry: Option<&Endpoint>, has_seeds: bool) -> Endpoint {
         let keys = &self.membership;
@@ -238,7 +260,7 @@ impl BrokerConfig {
 
         // Kafka's broker-only configuration has no controller listener.
         let has_only_kafka_seeds = has_seeds && keys.seeds.is_empty();
-        match self.listeners.inter_broker(&self.inter_broker_name()) {
+        match self.listeners.inter_broker(&self.values.inter_broker_name()) {
             Some(listener) if has_only_kafka_seeds => Endpoint { host: listener.endpoint.host.clone(), port: 0 },
             _ => Endpoint { host: "127.0.0.1".into(), port: DEFAULT_PEER_PORT },
         }
@@ -251,17 +273,12 @@ impl BrokerConfig {
         let mut advertised = configured.unwrap_or(peer_listen).clone();
 
         if advertised.host.is_empty() || advertised.is_wildcard() {
-            advertised.host = match self.listeners.advertised(&self.inter_broker_name()) {
+            advertised.host = match self.listeners.advertised(&self.values.inter_broker_name()) {
                 Some(endpoint) if !endpoint.host.is_empty() && !endpoint.is_loopback() => endpoint.host.clone(),
                 _ => host_name.into(),
             };
         }
         advertised
-    }
-
-    /// Whether `process.roles` includes `role`. A node has both roles by default.
-    pub(super) fn has_role(&self, role: &str) -> bool {
-        self.explicit.get("process.roles").is_none_or(|roles| roles.list().iter().any(|it| it == role))
     }
 
     /// Whether Kafka's quorum keys name only this node.
@@ -317,84 +334,41 @@ fn parse_voters(value: &Value) -> Result<Vec<(BrokerId, Endpoint)>, ConfigErrorK
 }
 
 /// The broker keys for membership and replication.
-pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
-    field(
-        "process.roles",
-        Kind::List(&["broker", "controller"]),
-        None,
+pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
+    "process.roles", List(&["broker", "controller"]) => None,
         "Roles of this node: broker, controller or both (the default).",
-        |_, value| if value.list().is_empty() { Err("must not be empty".into()) } else { Ok(()) },
-    ),
-    field(
-        "controller.quorum.voters",
-        Kind::List(&[]),
-        Some(""),
+        |_, value| {
+            if value.list().is_empty() {
+                return Err("must not be empty".into());
+            }
+        };
+    "controller.quorum.voters", List(&[]) => Some(""),
         "Quorum voters, as ID@HOST:PORT. Their addresses are used as seeds.",
-        |config, value| {
-            config.membership.voters = parse_voters(value)?;
-            Ok(())
-        },
-    ),
-    field(
-        "controller.quorum.bootstrap.servers",
-        Kind::List(&[]),
-        Some(""),
+        |config, value| config.membership.voters = parse_voters(value)?;
+    "controller.quorum.bootstrap.servers", List(&[]) => Some(""),
         "Peer addresses of controllers, as HOST:PORT. They are used as seeds.",
-        |config, value| {
-            config.membership.bootstrap_servers = parse_remotes(value)?;
-            Ok(())
-        },
-    ),
-    field(
-        "corelog.peer.seeds",
-        Kind::List(&[]),
-        None,
+        |config, value| config.membership.bootstrap_servers = parse_remotes(value)?;
+    "corelog.peer.seeds", List(&[]) => None,
         "Peer addresses through which the node forms or joins a cluster, as HOST:PORT (`--seeds`).",
-        |config, value| {
-            config.membership.seeds = parse_remotes(value)?;
-            Ok(())
-        },
-    ),
-    field(
-        "corelog.peer.initial.voters",
-        Kind::Int(1, I32_MAX),
-        None,
-        "Number of nodes with the controller role that must find each other to form a new cluster (`--initial-voters`).",
-        |config, value| {
-            config.membership.initial_voters = Some(value.size());
-            Ok(())
-        },
-    ),
-    field(
-        "corelog.peer.listener",
-        Kind::Text,
-        None,
+        |config, value| config.membership.seeds = parse_remotes(value)?;
+    "corelog.peer.initial.voters", Int(1, I32_MAX) => None,
+        "Number of nodes with the controller role that must find each other to form a new cluster \
+         (`--initial-voters`).",
+        |config, value| config.membership.initial_voters = Some(value.size());
+    "corelog.peer.listener", Text => None,
         "Listen address for other nodes, as HOST:PORT (`--peer-listen`). By default nodes use the controller and \
          inter-broker listeners, or else 127.0.0.1:9093.",
-        |config, value| {
-            config.membership.listen = Some(Endpoint::parse(value.text())?);
-            Ok(())
-        },
-    ),
-    field(
-        "corelog.peer.advertised.listener",
-        Kind::Text,
-        None,
+        |config, value| config.membership.listen = Some(Endpoint::parse(value.text())?);
+    "corelog.peer.advertised.listener", Text => None,
         "Address given to other nodes, as HOST:PORT (`--peer-advertise`). By default the peer listener's.",
-        |config, value| match Endpoint::parse(value.text())? {
-            endpoint if endpoint.is_wildcard() => {
-                Err(format!("other nodes cannot connect to {endpoint}; use a routable host").into())
+        |config, value| {
+            let endpoint = Endpoint::parse(value.text())?;
+            if endpoint.is_wildcard() {
+                return Err(format!("other nodes cannot connect to {endpoint}; use a routable host").into());
             }
-            endpoint => {
-                config.membership.advertised = Some(endpoint);
-                Ok(())
-            }
-        },
-    ),
-    field(
-        "corelog.peer.secret",
-        Kind::Password,
-        None,
+            config.membership.advertised = Some(endpoint);
+        };
+    "corelog.peer.secret", Password => None,
         "Secret shared by all nodes, at least 16 characters. It replaces SASL and ACLs between nodes. A peer listener \
          needs it, unless it is on loopback or uses mutual TLS.",
         |config, value| {
@@ -402,142 +376,48 @@ pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
                 return Err(format!("must have at least {SECRET_BYTES_MIN} characters").into());
             }
             config.membership.secret = Some(Secret(value.text().into()));
-            Ok(())
-        },
-    ),
-    field("broker.rack", Kind::Text, None, "Rack id, for replica placement and for clients.", |config, value| {
-        config.replication.rack = optional(value);
-        Ok(())
-    }),
-    field(
-        "broker.heartbeat.interval.ms",
-        Kind::Int(1, I32_MAX),
-        Some("250"),
+        };
+    "broker.rack", Text => None,
+        "Rack id, for replica placement and for clients.",
+        |config, value| config.replication.rack = optional(value);
+    "broker.heartbeat.interval.ms", Int(1, I32_MAX) => Some("250"),
         "Longest interval between a broker's heartbeats to the controller. They are sent at least every 250 ms.",
-        |config, value| {
-            config.replication.heartbeat_interval_ms = value.unsigned();
-            Ok(())
-        },
-    ),
-    field(
-        "broker.session.timeout.ms",
-        Kind::Int(1, I32_MAX),
-        Some("3000"),
+        |config, value| config.replication.heartbeat_interval_ms = value.unsigned();
+    "broker.session.timeout.ms", Int(1, I32_MAX) => Some("3000"),
         "Time without a heartbeat after which a broker is fenced; at least 500 ms. Longer sessions also lengthen the \
          other timeouts between nodes.",
-        |config, value| {
-            config.replication.session_timeout_ms = value.unsigned();
-            Ok(())
-        },
-    ),
-    field(
-        "replica.lag.time.max.ms",
-        Kind::Long(1, i64::MAX),
-        Some("30000"),
+        |config, value| config.replication.session_timeout_ms = value.unsigned();
+    "replica.lag.time.max.ms", Long(1, i64::MAX) => Some("30000"),
         "Lag time after which a follower is removed from the ISR.",
-        |config, value| {
-            config.replication.replica_lag_time_max_ms = value.unsigned();
-            Ok(())
-        },
-    ),
-    field(
-        "controlled.shutdown.enable",
-        Kind::Boolean,
-        Some("true"),
+        |config, value| config.replication.replica_lag_time_max_ms = value.unsigned();
+    "controlled.shutdown.enable", Boolean => Some("true"),
         "Whether a broker transfers leadership before shutting down.",
-        |config, value| {
-            config.replication.controlled_shutdown = value.boolean();
-            Ok(())
-        },
-    ),
-    field(
-        "auto.leader.rebalance.enable",
-        Kind::Boolean,
-        Some("true"),
+        |config, value| config.replication.controlled_shutdown = value.boolean();
+    "auto.leader.rebalance.enable", Boolean => Some("true"),
         "Whether leadership returns to preferred replicas automatically.",
-        |config, value| {
-            config.replication.auto_leader_rebalance = value.boolean();
-            Ok(())
-        },
-    ),
-    field(
-        "corelog.demotion.enable",
-        Kind::Boolean,
-        Some("true"),
+        |config, value| config.replication.auto_leader_rebalance = value.boolean();
+    "corelog.demotion.enable", Boolean => Some("true"),
         "Whether the controller takes leaderships and ISR memberships from a broker with a slow disk or a broken link.",
-        |config, value| {
-            config.replication.is_demotion_enabled = value.boolean();
-            Ok(())
-        },
-    ),
-    field(
-        "corelog.shard.balance.interval.ms",
-        Kind::Long(0, I32_MAX),
-        Some("5000"),
+        |config, value| config.replication.is_demotion_enabled = value.boolean();
+    "corelog.shard.balance.interval.ms", Long(0, I32_MAX) => Some("5000"),
         "Interval at which a node measures its shards' load, to move replicas between them. 0 disables such moves.",
-        |config, value| {
-            config.replication.shard_balance_interval_ms = value.unsigned();
-            Ok(())
-        },
-    ),
-    field(
-        BalancerMode::KEY,
-        Kind::Choice(&["off", "on", "paused"]),
-        Some("off"),
+        |config, value| config.replication.shard_balance_interval_ms = value.unsigned();
+    BalancerMode::KEY, Choice(&["off", "on", "paused"]) => Some("off"),
         "Whether the controller moves replicas to new nodes, and away from lost nodes, filling disks and shared racks.",
-        |_, _| Ok(()),
-    ),
-    field(
-        "corelog.balancer.node.timeout.ms",
-        Kind::Long(1_000, i64::MAX),
-        Some("900000"),
+        LookedUp;
+    "corelog.balancer.node.timeout.ms", Long(1_000, i64::MAX) => Some("900000"),
         "Time for which a broker must be fenced before the balancer replaces its replicas.",
-        |config, value| {
-            config.replication.balancer_node_timeout_ms = value.unsigned();
-            Ok(())
-        },
-    ),
-    field(
-        "leader.imbalance.check.interval.seconds",
-        Kind::Long(1, i64::MAX),
-        Some("300"),
+        |config, value| config.replication.balancer_node_timeout_ms = value.unsigned();
+    "leader.imbalance.check.interval.seconds", Long(1, i64::MAX) => Some("300"),
         "Interval between leader imbalance checks.",
-        |config, value| {
-            config.replication.leader_imbalance_check_ms = value.unsigned().saturating_mul(1_000);
-            Ok(())
-        },
-    ),
-    field(
-        "unclean.leader.election.enable",
-        Kind::Boolean,
-        Some("false"),
+        |config, value| config.replication.leader_imbalance_check_ms = value.unsigned().saturating_mul(1_000);
+    "unclean.leader.election.enable", Boolean => Some("false"),
         "Default of the topic config of the same name.",
-        |config, value| {
-            config.replication.unclean_election_default = value.boolean();
-            Ok(())
-        },
-    ),
-    field(
-        "cordoned.log.dirs",
-        Kind::List(&[]),
-        Some(""),
-        "Log directories that get no new partitions. With all of them, or `*`, the broker gets no new replicas.",
-        |_, _| Ok(()),
-    ),
-    field(
-        "offsets.topic.replication.factor",
-        Kind::Short(1, i16::MAX as i64),
-        Some("3"),
+        |config, value| config.replication.unclean_election_default = value.boolean();
+    "offsets.topic.replication.factor", Short(1, i16::MAX as i64) => Some("3"),
         "Replication factor of `__consumer_offsets`. With fewer brokers, replicas are added as brokers join.",
-        |config, value| {
-            config.replication.internal_replication_factor = value.size();
-            Ok(())
-        },
-    ),
-    field(
-        "replica.selector.class",
-        Kind::Text,
-        None,
+        |config, value| config.replication.internal_replication_factor = value.size();
+    "replica.selector.class", Text => None,
         "Selects the replica that a consumer reads from: the leader by default, or one in the consumer's rack with \
          Kafka's RackAwareReplicaSelector.",
         |config, value| {
@@ -546,32 +426,15 @@ pub(super) const CLUSTER_KEYS: &[ConfigKey<BrokerConfig>] = &[
                 RACK_AWARE_SELECTOR => true,
                 other => return Err(ConfigErrorKind::NotOneOf(other.into(), &[LEADER_SELECTOR, RACK_AWARE_SELECTOR])),
             };
-            Ok(())
-        },
-    ),
+        };
     // The rates have no default to fall back to, so `BrokerConfig::derive` sets and clears them.
-    field(
-        "leader.replication.throttled.rate",
-        Kind::Long(0, i64::MAX),
-        None,
-        "Bytes per second that leaders of throttled replicas may serve.",
-        |_, _| Ok(()),
-    ),
-    field(
-        "follower.replication.throttled.rate",
-        Kind::Long(0, i64::MAX),
-        None,
-        "Bytes per second that throttled replicas may fetch.",
-        |_, _| Ok(()),
-    ),
-    field(
-        "replica.alter.log.dirs.io.max.bytes.per.second",
-        Kind::Long(0, i64::MAX),
-        None,
-        "Bytes per second at which replicas move between log directories.",
-        |_, _| Ok(()),
-    ),
-];
+    "leader.replication.throttled.rate", Long(0, i64::MAX) => None,
+        "Bytes per second that leaders of throttled replicas may serve.", LookedUp;
+    "follower.replication.throttled.rate", Long(0, i64::MAX) => None,
+        "Bytes per second that throttled replicas may fetch.", LookedUp;
+    "replica.alter.log.dirs.io.max.bytes.per.second", Long(0, i64::MAX) => None,
+        "Bytes per second at which replicas move between log directories.", LookedUp;
+};
 
 /// Returns the loopback address among those that `listener` stands for.
 ///

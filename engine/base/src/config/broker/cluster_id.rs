@@ -17,8 +17,9 @@ use corelog_metadata::ids::ClusterId;
 use corelog_wire::sasl::scram::ScramHash;
 
 use super::BrokerConfig;
-use super::keys::field;
-use crate::config::{ConfigKey, Kind};
+use super::keys::optional;
+use crate::config::ConfigKey;
+use crate::config::key::keys;
 
 /// The key that `--cluster-id` and `CLUSTER_ID` set.
 pub const CLUSTER_ID_KEY: &str = "corelog.cluster.id";
@@ -49,19 +50,20 @@ fn prefix(text: &str) -> [u8; PREFIX_BYTES] {
     prefix
 }
 
-impl BrokerConfig {
-    /// Returns `corelog.cluster.id`, unless it is unset or empty.
-    #[must_use]
-    pub fn chosen_cluster_id(&self) -> Option<String> {
-        self.explicit(CLUSTER_ID_KEY).filter(|text| !text.is_empty())
-    }
+/// The cluster id that the operator has chosen, if any.
+#[derive(Clone, Debug, Default)]
+pub struct ClusterIdConfig {
+    /// `corelog.cluster.id`, unless it is unset or empty.
+    pub chosen: Option<String>,
+}
 
+impl ClusterIdConfig {
     /// Returns the id with which this node would found a cluster. The first byte of `random` must be below 128.
     #[must_use]
-    pub fn new_cluster_id(&self, mut random: [u8; 16]) -> ClusterId {
+    pub fn generate(&self, mut random: [u8; 16]) -> ClusterId {
         assert!(random[0] < 128, "the other values of the first byte are reserved");
-        if let Some(text) = self.chosen_cluster_id() {
-            random[..PREFIX_BYTES].copy_from_slice(&prefix(&text));
+        if let Some(text) = &self.chosen {
+            random[..PREFIX_BYTES].copy_from_slice(&prefix(text));
         }
         ClusterId(random)
     }
@@ -70,8 +72,8 @@ impl BrokerConfig {
     ///
     /// # Errors
     /// Fails if the cluster was founded with another id than the configured one.
-    pub fn public_cluster_id(&self, id: ClusterId) -> Result<String, ClusterIdError> {
-        match self.chosen_cluster_id() {
+    pub fn public(&self, id: ClusterId) -> Result<String, ClusterIdError> {
+        match self.chosen.clone() {
             _ if id.0[0] != CHOSEN => Ok(id.to_string()),
             Some(text) if id.0.starts_with(&prefix(&text)) => Ok(text),
             Some(text) => Err(ClusterIdError::Inconsistent(text)),
@@ -80,18 +82,16 @@ impl BrokerConfig {
     }
 }
 
-pub(super) const CLUSTER_ID_KEYS: &[ConfigKey<BrokerConfig>] = &[field(
-    CLUSTER_ID_KEY,
-    Kind::Text,
-    None,
-    "Id of a new cluster, the same on all nodes (`--cluster-id`, `CLUSTER_ID`). By default it is random.",
-    |_, value| {
-        if value.text().len() > TEXT_BYTES_MAX || value.text().contains(char::is_control) {
-            return Err(alloc::format!("must be one line of at most {TEXT_BYTES_MAX} bytes").into());
-        }
-        Ok(())
-    },
-)];
+pub(super) const CLUSTER_ID_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
+    CLUSTER_ID_KEY, Text => None,
+        "Id of a new cluster, the same on all nodes (`--cluster-id`, `CLUSTER_ID`). By default it is random.",
+        |config, value| {
+            if value.text().len() > TEXT_BYTES_MAX || value.text().contains(char::is_control) {
+                return Err(alloc::format!("must be one line of at most {TEXT_BYTES_MAX} bytes").into());
+            }
+            config.cluster_id.chosen = optional(value);
+        };
+};
 
 #[cfg(test)]
 mod tests {
@@ -105,12 +105,12 @@ mod tests {
 
     #[test]
     fn clusters_with_one_chosen_id_differ() {
-        let [first, second] = [[1; 16], [2; 16]].map(|random| config("orders").new_cluster_id(random));
+        let [first, second] = [[1; 16], [2; 16]].map(|random| config("orders").cluster_id.generate(random));
         assert_ne!(first, second);
         for id in [first, second] {
-            assert_eq!(config("orders").public_cluster_id(id).unwrap(), "orders");
-            assert_eq!(config("other").public_cluster_id(id), Err(ClusterIdError::Inconsistent("other".into())));
-            assert_eq!(config("").public_cluster_id(id), Err(ClusterIdError::Missing));
+            assert_eq!(config("orders").cluster_id.public(id).unwrap(), "orders");
+            assert_eq!(config("other").cluster_id.public(id), Err(ClusterIdError::Inconsistent("other".into())));
+            assert_eq!(config("").cluster_id.public(id), Err(ClusterIdError::Missing));
         }
     }
 
@@ -122,7 +122,7 @@ mod tests {
 
     #[test]
     fn random_id_is_kept() {
-        let id = config("").new_cluster_id([7; 16]);
-        assert_eq!(config("orders").public_cluster_id(id).unwrap(), "BwcHBwcHBwcHBwcHBwcHBw");
+        let id = config("").cluster_id.generate([7; 16]);
+        assert_eq!(config("orders").cluster_id.public(id).unwrap(), "BwcHBwcHBwcHBwcHBwcHBw");
     }
 }

@@ -168,8 +168,8 @@ impl BrokerConfig {
         };
 
         // A key that has lost its dynamic value is applied too, so that it falls back.
-        let touched: BTreeSet<&'static str> = self.dynamic.names().chain(after.names()).collect();
-        self.dynamic = after;
+        let touched: BTreeSet<&'static str> = self.values.dynamic.names().chain(after.names()).collect();
+        self.values.dynamic = after;
         for name in touched {
             if let Err(error) = self.apply_key(name) {
                 rejected.push(error);
@@ -190,11 +190,11 @@ impl BrokerConfig {
 
     /// Finds the dynamic key to drop to resolve `error`: the key that it names, or else one that conflicts with it.
     fn conflicting_key(&self, error: &ConfigError) -> Option<&'static str> {
-        if let Some(named) = row(&error.key).filter(|row| self.dynamic.has(row.name)) {
+        if let Some(named) = row(&error.key).filter(|row| self.values.dynamic.has(row.name)) {
             return Some(named.name);
         }
 
-        self.dynamic.names().find(|name| {
+        self.values.dynamic.names().find(|name| {
             let mut without = self.clone();
             without.remove_dynamic(name);
             without.derive();
@@ -204,8 +204,8 @@ impl BrokerConfig {
 
     /// Removes the dynamic values of a key, and applies its static value.
     fn remove_dynamic(&mut self, name: &'static str) {
-        let per_broker = self.dynamic.per_broker.values.remove(name);
-        let cluster = self.dynamic.cluster.values.remove(name);
+        let per_broker = self.values.dynamic.per_broker.values.remove(name);
+        let cluster = self.values.dynamic.cluster.values.remove(name);
         if per_broker.is_some() || cluster.is_some() {
             self.apply_key(name).expect("static value was valid at startup");
         }
@@ -318,7 +318,8 @@ mod tests {
         let mut config = BrokerConfig::default();
         config.set("log.retention.hours", "1").unwrap();
         config.set("max.connections", "10").unwrap();
-        let effective = |config: &BrokerConfig| (config.topic_defaults.retention_ms, config.connections.total_max);
+        let effective =
+            |config: &BrokerConfig| (config.topic_defaults.retention_ms, config.network.connections.total_max);
         assert_eq!(effective(&config), (3_600_000, 10));
         let cluster = map(&[("log.retention.ms", "7"), ("max.connections", "20")]);
         assert_eq!(config.set_dynamic(&cluster, &BTreeMap::new()), []);
@@ -450,7 +451,7 @@ mod tests {
             [(&[(key, "2")][..], &[(key, "3")][..], 3), (&[(key, "2")], &[], 2), (&[], &[], 1)]
         {
             assert_eq!(config.set_dynamic(&map(cluster), &map(per_broker)), []);
-            assert_eq!(config.connections.listeners[0].total_max, Some(expected));
+            assert_eq!(config.network.connections.listeners[0].total_max, Some(expected));
         }
     }
 }

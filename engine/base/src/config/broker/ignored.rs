@@ -3,27 +3,8 @@
 //! They are validated, stored, described and altered like other keys, so that existing files and tools work. Types,
 //! ranges and defaults are Kafka's. Internal keys are in [`super::undocumented`].
 
-use Kind::{AnyCase, Choice, Class, Double, Int, List, Long, Password, Short, Text};
-
 use super::BrokerConfig;
-use crate::config::key::{ConfigKey, Effect, Kind};
-
-/// Builds a table from `name, type => default, documentation;` entries.
-macro_rules! ignored {
-    ($($name:literal, $kind:expr => $default:expr, $doc:literal;)*) => {
-        &[$(ConfigKey {
-            name: $name,
-            kind: $kind,
-            default: $default,
-            synonyms: &[],
-            doc: $doc,
-            effect: Effect::Ignored,
-        }),*]
-    };
-}
-
-const I32_MAX: i64 = i32::MAX as i64;
-const I32_MIN: i64 = i32::MIN as i64;
+use crate::config::key::{ConfigKey, I32_MAX, I32_MIN, keys};
 
 mod cluster;
 mod groups;

@@ -13,8 +13,8 @@ use corelog_wire::sasl::scram::{ITERATIONS, ScramHash};
 use corelog_wire::sasl::{Mechanism, SecretBytes};
 
 use super::BrokerConfig;
-use super::keys::field;
-use crate::config::{ConfigErrorKind, ConfigKey, Kind};
+use crate::config::key::keys;
+use crate::config::{ConfigErrorKind, ConfigKey};
 use crate::limits::{SCRAM_CHANGES_MAX, SCRAM_SALT_BYTES_MAX, USER_NAME_BYTES_MAX};
 
 /// The key that `--add-scram` sets.
@@ -46,22 +46,22 @@ pub struct InitialCredential {
     pub password: ScramPassword,
 }
 
-impl BrokerConfig {
+impl InitialCredential {
     /// Returns the credentials of `corelog.sasl.initial.user`, followed by those of `corelog.sasl.initial.users`.
     #[must_use]
-    pub fn initial_credentials(&self) -> Vec<InitialCredential> {
+    pub fn all(config: &BrokerConfig) -> Vec<InitialCredential> {
         let mut credentials = Vec::new();
-        if !self.sasl.initial_user.is_empty() {
+        if !config.sasl.initial_user.is_empty() {
             credentials.extend(ScramHash::ALL.map(|hash| InitialCredential {
-                user: self.sasl.initial_user.clone(),
+                user: config.sasl.initial_user.clone(),
                 hash,
                 iterations: *ITERATIONS.start(),
                 salt: None,
-                password: ScramPassword::Plain(self.sasl.initial_password.clone()),
+                password: ScramPassword::Plain(config.sasl.initial_password.clone()),
             }));
         }
 
-        let list = self.explicit(INITIAL_USERS_KEY).unwrap_or_default();
+        let list = config.values.explicit(INITIAL_USERS_KEY).unwrap_or_default();
         credentials.extend(parse(&list).expect("the value was checked when it was set"));
         credentials
     }
@@ -123,14 +123,12 @@ fn parse_entry(entry: &str) -> Result<InitialCredential, ConfigErrorKind> {
     Ok(InitialCredential { user: user.into(), hash, iterations, salt, password })
 }
 
-pub(super) const INITIAL_USER_KEYS: &[ConfigKey<BrokerConfig>] = &[field(
-    INITIAL_USERS_KEY,
-    Kind::Password,
-    None,
-    "SCRAM credentials that are created at startup if the cluster has none (`--add-scram`), such as \
-     SCRAM-SHA-256=[name=alice,password=secret], separated by commas.",
-    |_, value| parse(value.text()).map(drop),
-)];
+pub(super) const INITIAL_USER_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
+    INITIAL_USERS_KEY, Password => None,
+        "SCRAM credentials that are created at startup if the cluster has none (`--add-scram`), such as \
+         SCRAM-SHA-256=[name=alice,password=secret], separated by commas.",
+        |_, value| parse(value.text()).map(drop)?;
+};
 
 #[cfg(test)]
 mod tests {

@@ -6,9 +6,10 @@ use alloc::string::{String, ToString};
 
 use corelog_wire::sasl::Mechanism;
 
+use super::sasl::{SaslListener, login_module};
+use super::tls::{TlsSettings, authenticates};
 use super::{BrokerConfig, SecurityProtocol};
 use crate::config::ConfigError;
-use crate::types::ListenerId;
 
 const CONTROLLER_MECHANISM: &str = "sasl.mechanism.controller.protocol";
 const INTER_BROKER_MECHANISM: &str = "sasl.mechanism.inter.broker.protocol";
@@ -37,7 +38,7 @@ pub struct InternalListeners {
     pub inter_broker: Option<String>,
     /// Whether the node binds the controller listener and can authenticate Kafka clients on it.
     pub serves_controller_clients: bool,
-    /// Whether the configuration would also do for a peer listener. Nodes that have one, as all of 0.2.0 do, can then be
+    /// Whether the configuration would also do for a peer listener. Nodes that have one can then be
     /// members of the same cluster.
     pub admits_peer_listeners: bool,
 }
@@ -52,99 +53,18 @@ pub struct NodeLogin {
     pub properties: BTreeMap<String, String>,
 }
 
-impl BrokerConfig {
-    /// Returns the Kafka listeners between nodes, unless the node admits no others or has a peer listener.
-    #[must_use]
-    pub fn internal_listeners(&self) -> Option<&InternalListeners> {
-        self.cluster.as_ref()?.listeners.as_ref()
-    }
-
-    /// Returns the id of the listener on which this node accepts replicas besides clients.
-    #[must_use]
-    pub fn inter_broker_listener(&self) -> Option<ListenerId> {
-        let name = self.internal_listeners()?.inter_broker.as_ref()?;
-        (0..=u8::MAX).zip(self.listeners.iter()).find(|(_, it)| it.name == *name).map(|(id, _)| ListenerId(id))
-    }
-
-    /// Returns the id of the controller listener if Kafka clients can use it (KIP-919). It follows the client listeners.
-    #[must_use]
-    pub fn controller_listener(&self) -> Option<ListenerId> {
-        let is_served = self.client_only_controller.is_some() || self.internal_listeners()?.serves_controller_clients;
-        if is_served { Some(ListenerId(self.listeners.iter().count() as u8)) } else { None }
-    }
-
-    /// Returns this node's login on the internal listener `name`, or `None` if it needs none: the listener does not use
-    /// SASL, or the peer secret takes its place.
-    ///
-    /// # Errors
-    /// Fails if the mechanism is not supported, or has no login module. [`Self::derive_cluster`] reports the same.
-    pub fn node_login(&self, name: &str) -> Result<Option<NodeLogin>, ConfigError> {
-        let has_secret = self.cluster.as_ref().is_some_and(|cluster| cluster.secret.is_some());
-        if has_secret || !self.uses(name, SecurityProtocol::is_sasl) {
-            return Ok(None);
-        }
-
-        let is_controller = self.listeners.controller_names.iter().any(|it| it == name);
-        let key = if is_controller { CONTROLLER_MECHANISM } else { INTER_BROKER_MECHANISM };
-        let unusable = |problem: String| {
-            let message = format!("nodes cannot log in on listener {name}: {problem}, or set corelog.peer.secret");
-            ConfigError::new(key, message)
-        };
-
-        let text = self.listener_value(name, key).expect("the key has a default");
-        let Some(mechanism) = Mechanism::from_name(text.text()).filter(|it| Mechanism::CLIENT.contains(it)) else {
-            let supported = Mechanism::CLIENT.map(Mechanism::name).join(", ");
-            return Err(unusable(format!("{} is not supported; use one of {supported}", text.text())));
-        };
-        let Some(module) = self.login_module(name, mechanism)? else {
-            let prefix = format!("listener.name.{name}.{mechanism}").to_ascii_lowercase();
-            return Err(unusable(format!("{mechanism} has no login module; set {prefix}.sasl.jaas.config")));
-        };
-
-        let mut properties = BTreeMap::new();
-        for key in OAUTH_LOGIN_KEYS {
-            if let Some(value) = self.mechanism_value(name, mechanism.name(), key) {
-                properties.insert(key.into(), value.to_string());
-            }
-        }
-        Ok(Some(NodeLogin { mechanism, options: module.options, properties }))
-    }
-
-    /// Whether nodes without a secret could log in on the `controller` listener and the inter-broker listener.
-    pub(super) fn has_node_logins(&self, controller: &str) -> bool {
-        self.node_login(controller).is_ok() && self.node_login(&self.inter_broker_name()).is_ok()
-    }
-
-    /// Whether the configuration has the key and the SASL settings that the protocol of a listener needs, and it would not be
-    /// the only way in without authentication.
-    pub(super) fn can_serve_clients(&self, listener: &str) -> bool {
-        let lacks_key = self.uses(listener, SecurityProtocol::is_tls) && !self.has_static_key(listener);
-        let lacks_sasl = self.uses(listener, SecurityProtocol::is_sasl) && self.sasl_listener(listener).is_err();
-        let is_bypass = !self.authenticates(listener) && self.listeners.iter().all(|it| self.authenticates(&it.name));
-        !lacks_key && !lacks_sasl && !is_bypass
-    }
-
-    /// Returns the name of the controller listener, if the configuration describes it as completely as Kafka requires.
-    pub(super) fn complete_controller_listener(&self) -> Option<&String> {
-        let name = self.listeners.controller_names.first()?;
-        let is_bound = !self.has_role("controller") || self.listeners.controller().is_some_and(|it| it.name == *name);
-
-        // As in Kafka, it is plaintext by default only while no protocol map is set.
-        let has_protocol = self.listeners.protocol_of(name).is_some() || !self.is_set("listener.security.protocol.map");
-        if is_bound && has_protocol { Some(name) } else { None }
-    }
-
+impl InternalListeners {
     /// Describes the internal listeners. `suits_peer_listener` means that the nodes could authenticate on a peer listener.
-    pub(super) fn derive_internal_listeners(
-        &self,
+    pub(super) fn new(
+        config: &BrokerConfig,
         controller: &str,
         has_secret: bool,
         suits_peer_listener: bool,
     ) -> Result<InternalListeners, ConfigError> {
-        let mut serves_controller_clients = self.has_role("controller");
+        let mut serves_controller_clients = config.values.has_role("controller");
         if serves_controller_clients
-            && self.uses(controller, SecurityProtocol::is_sasl)
-            && let Err(error) = self.sasl_listener(controller)
+            && config.listeners.uses(controller, SecurityProtocol::is_sasl)
+            && let Err(error) = SaslListener::new(config, controller)
         {
             // With a secret, only Kafka clients depend on these settings.
             if !has_secret {
@@ -153,12 +73,81 @@ impl BrokerConfig {
             serves_controller_clients = false;
         }
 
-        let has_key = self.peer_tls_listener().is_none_or(|name| self.has_static_key(&name));
+        let has_key = TlsSettings::peer_listener(config).is_none_or(|name| config.values.has_static_key(&name));
         Ok(InternalListeners {
             controller: controller.into(),
-            inter_broker: if self.has_role("broker") { Some(self.inter_broker_name()) } else { None },
+            inter_broker: if config.values.has_role("broker") { Some(config.values.inter_broker_name()) } else { None },
             serves_controller_clients,
             admits_peer_listeners: suits_peer_listener && has_key,
         })
     }
+}
+
+impl NodeLogin {
+    /// Returns this node's login on the internal listener `name`, or `None` if it needs none: the listener does not use
+    /// SASL, or the peer secret takes its place.
+    ///
+    /// # Errors
+    /// Fails if the mechanism is not supported, or has no login module. [`BrokerConfig::derive_cluster`] reports the same.
+    pub fn for_listener(config: &BrokerConfig, name: &str) -> Result<Option<NodeLogin>, ConfigError> {
+        let has_secret = config.cluster.as_ref().is_some_and(|cluster| cluster.secret.is_some());
+        if has_secret || !config.listeners.uses(name, SecurityProtocol::is_sasl) {
+            return Ok(None);
+        }
+
+        let is_controller = config.listeners.controller_names.iter().any(|it| it == name);
+        let key = if is_controller { CONTROLLER_MECHANISM } else { INTER_BROKER_MECHANISM };
+        let unusable = |problem: String| {
+            let message = format!("nodes cannot log in on listener {name}: {problem}, or set corelog.peer.secret");
+            ConfigError::new(key, message)
+        };
+
+        let text = config.values.listener_value(name, key).expect("the key has a default");
+        let Some(mechanism) = Mechanism::from_name(text.text()).filter(|it| Mechanism::CLIENT.contains(it)) else {
+            let supported = Mechanism::CLIENT.map(Mechanism::name).join(", ");
+            return Err(unusable(format!("{} is not supported; use one of {supported}", text.text())));
+        };
+        let Some(module) = login_module(config, name, mechanism)? else {
+            let prefix = format!("listener.name.{name}.{mechanism}").to_ascii_lowercase();
+            return Err(unusable(format!("{mechanism} has no login module; set {prefix}.sasl.jaas.config")));
+        };
+
+        let mut properties = BTreeMap::new();
+        for key in OAUTH_LOGIN_KEYS {
+            if let Some(value) = config.values.mechanism_value(name, mechanism.name(), key) {
+                properties.insert(key.into(), value.to_string());
+            }
+        }
+        Ok(Some(NodeLogin { mechanism, options: module.options, properties }))
+    }
+}
+
+/// Whether nodes without a secret could log in on the `controller` listener and the inter-broker listener.
+pub(super) fn has_node_logins(config: &BrokerConfig, controller: &str) -> bool {
+    NodeLogin::for_listener(config, controller).is_ok()
+        && NodeLogin::for_listener(config, &config.values.inter_broker_name()).is_ok()
+}
+
+/// Whether the configuration has the key and the SASL settings that the protocol of a listener needs, and it would not be
+/// the only way in without authentication.
+pub(super) fn can_serve_clients(config: &BrokerConfig, listener: &str) -> bool {
+    let lacks_key =
+        config.listeners.uses(listener, SecurityProtocol::is_tls) && !config.values.has_static_key(listener);
+    let lacks_sasl =
+        config.listeners.uses(listener, SecurityProtocol::is_sasl) && SaslListener::new(config, listener).is_err();
+    let is_bypass =
+        !authenticates(config, listener) && config.listeners.iter().all(|it| authenticates(config, &it.name));
+    !lacks_key && !lacks_sasl && !is_bypass
+}
+
+/// Returns the name of the controller listener, if the configuration describes it as completely as Kafka requires.
+pub(super) fn complete_controller_listener(config: &BrokerConfig) -> Option<&String> {
+    let name = config.listeners.controller_names.first()?;
+    let is_bound =
+        !config.values.has_role("controller") || config.listeners.controller().is_some_and(|it| it.name == *name);
+
+    // As in Kafka, it is plaintext by default only while no protocol map is set.
+    let has_protocol =
+        config.listeners.protocol_of(name).is_some() || !config.values.is_set("listener.security.protocol.map");
+    if is_bound && has_protocol { Some(name) } else { None }
 }

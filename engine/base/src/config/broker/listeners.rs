@@ -84,6 +84,10 @@ impl Listeners {
         self.iter().nth(usize::from(id.0)).or_else(|| self.controller()).expect("the listener is configured")
     }
 
+    pub(super) fn uses(&self, listener: &str, feature: fn(SecurityProtocol) -> bool) -> bool {
+        self.protocol_of(listener).is_some_and(feature)
+    }
+
     /// Returns the security protocol of a client listener.
     ///
     /// # Panics

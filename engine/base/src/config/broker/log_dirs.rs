@@ -1,12 +1,15 @@
 //! The log directories of a broker, and their cordons (KIP-1066).
 
+use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 use corelog_metadata::CORDONED_LOG_DIRS;
+use corelog_wire::ids::TopicId;
 
-use super::BrokerConfig;
+use super::{BrokerConfig, BrokerValues};
+use crate::config::key::{ConfigKey, keys};
 use crate::config::{ConfigError, ConfigErrorKind};
 use crate::limits::LOG_DIRS_MAX;
 
@@ -72,12 +75,31 @@ fn is_same(a: &str, b: &str) -> bool {
     a.trim_end_matches('/') == b.trim_end_matches('/')
 }
 
-impl BrokerConfig {
+/// The log directories and their state.
+#[derive(Clone, Debug, Default)]
+pub struct LogDirsConfig {
+    /// The log directory with the superblock and the metadata log. Until startup has found it, the first of `log.dirs`.
+    pub data_dir: String,
+    /// The other `log.dirs`. After startup, log directory N is element N - 1.
+    pub others: Vec<String>,
+    /// The log directories that have failed. Recovery adds those that it finds empty. Never has the first.
+    pub offline: LogDirSet,
+    /// The log directories that are empty, and not because their file system is unmounted.
+    pub replacements: LogDirSet,
+    /// Set by recovery: the replicas that need an offline log directory, by topic id and partition. Each has its identity,
+    /// since a later replica of the same partition is not offline.
+    pub offline_replicas: BTreeMap<(TopicId, i32), u64>,
+    /// `replica.alter.log.dirs.io.max.bytes.per.second`, for the whole node.
+    pub move_throttle: Option<u64>,
+    cordoned: Vec<String>,
+}
+
+impl LogDirsConfig {
     /// Replaces the log directories. As in Kafka, identical entries count once.
     ///
     /// # Errors
     /// Fails if there is none, or more than [`LOG_DIRS_MAX`].
-    pub fn set_log_dirs(&mut self, dirs: &[String]) -> Result<(), ConfigErrorKind> {
+    pub fn set(&mut self, dirs: &[String]) -> Result<(), ConfigErrorKind> {
         if !(1..=LOG_DIRS_MAX).contains(&dirs.len()) {
             return Err(format!("must not be empty, and may name at most {LOG_DIRS_MAX} directories").into());
         }
@@ -89,7 +111,7 @@ impl BrokerConfig {
             }
         }
         self.data_dir = distinct.remove(0);
-        self.other_log_dirs = distinct;
+        self.others = distinct;
         Ok(())
     }
 
@@ -97,59 +119,59 @@ impl BrokerConfig {
     /// front. It replaces the others if none is configured, or on a node that holds no partitions.
     ///
     /// `has_data` tells whether a directory is in use by a node, which then keeps its directories.
-    pub fn apply_metadata_log_dir(&mut self, has_data: impl Fn(&str) -> bool) {
-        let Some(dir) = self.explicit(METADATA_LOG_DIR).filter(|dir| !dir.is_empty()) else { return };
+    pub fn apply_metadata_log_dir(&mut self, values: &BrokerValues, has_data: impl Fn(&str) -> bool) {
+        let Some(dir) = values.explicit(METADATA_LOG_DIR).filter(|dir| !dir.is_empty()) else { return };
         let mut dirs = alloc::vec![dir];
-        if self.has_log_dir(&dirs[0]) {
-            dirs.extend(self.log_dirs().map(String::from));
+        if self.contains(&dirs[0]) {
+            dirs.extend(self.paths().map(String::from));
         } else {
-            let has_partition_dirs = self.has_role("broker") && (self.is_set("log.dirs") || self.is_set("log.dir"));
-            if has_partition_dirs || self.log_dirs().any(has_data) {
+            let has_partition_dirs =
+                values.has_role("broker") && (values.is_set("log.dirs") || values.is_set("log.dir"));
+            if has_partition_dirs || self.paths().any(has_data) {
                 return;
             }
         }
 
         self.data_dir = dirs.remove(0);
         dirs.retain(|dir| !is_same(dir, &self.data_dir));
-        self.other_log_dirs = dirs;
+        self.others = dirs;
     }
 
     /// Whether `metadata.log.dir` names a directory that the node does not use.
-    pub(super) fn has_unused_metadata_log_dir(&self) -> bool {
-        self.explicit(METADATA_LOG_DIR).is_some_and(|dir| !self.has_log_dir(&dir))
+    pub(super) fn has_unused_metadata_log_dir(&self, values: &BrokerValues) -> bool {
+        values.explicit(METADATA_LOG_DIR).is_some_and(|dir| !self.contains(&dir))
     }
 
     /// Returns the paths of the log directories, by number.
-    pub fn log_dirs(&self) -> impl Iterator<Item = &str> {
-        [&self.data_dir].into_iter().chain(&self.other_log_dirs).map(String::as_str)
+    pub fn paths(&self) -> impl Iterator<Item = &str> {
+        [&self.data_dir].into_iter().chain(&self.others).map(String::as_str)
     }
 
     /// Returns the number of log directories.
     #[must_use]
-    pub fn log_dir_count(&self) -> u8 {
-        self.other_log_dirs.len() as u8 + 1
+    pub fn count(&self) -> u8 {
+        self.others.len() as u8 + 1
     }
 
     /// Returns whether `path` is one of the log directories.
-    pub fn has_log_dir(&self, path: &str) -> bool {
-        self.log_dir_number(path).is_some()
+    pub fn contains(&self, path: &str) -> bool {
+        self.number(path).is_some()
     }
 
     /// Returns the number of the log directory at `path`.
-    pub fn log_dir_number(&self, path: &str) -> Option<u8> {
-        self.log_dirs().position(|dir| is_same(dir, path)).map(|number| number as u8)
+    pub fn number(&self, path: &str) -> Option<u8> {
+        self.paths().position(|dir| is_same(dir, path)).map(|number| number as u8)
     }
 
     /// Returns whether the log directory at `path` gets no new partitions.
     pub fn is_cordoned(&self, path: &str) -> bool {
-        let cordoned = self.effective_value(CORDONED_LOG_DIRS).map_or(&[][..], |dirs| dirs.list());
-        cordoned.iter().any(|dir| dir == "*" || is_same(dir, path))
+        self.cordoned.iter().any(|dir| dir == "*" || is_same(dir, path))
     }
 
     /// Returns the numbers of the log directories for new partitions: those online and not cordoned, or else all that
     /// are online.
-    pub fn usable_log_dirs(&self) -> Vec<u8> {
-        let online = || self.log_dirs().zip(0..=u8::MAX).filter(|(_, number)| !self.offline_log_dirs.contains(*number));
+    pub fn usable(&self) -> Vec<u8> {
+        let online = || self.paths().zip(0..=u8::MAX).filter(|(_, number)| !self.offline.contains(*number));
         let has_choice = !online().all(|(path, _)| self.is_cordoned(path));
         online().filter(|(path, _)| !has_choice || !self.is_cordoned(path)).map(|(_, number)| number).collect()
     }
@@ -157,13 +179,31 @@ impl BrokerConfig {
     /// Checks a value of `cordoned.log.dirs`.
     pub fn check_cordoned(&self, dirs: &str) -> Result<(), ConfigError> {
         let mut dirs = dirs.split(',').map(str::trim).filter(|dir| !matches!(*dir, "" | "*"));
-        if dirs.all(|dir| self.has_log_dir(dir)) {
+        if dirs.all(|dir| self.contains(dir)) {
             return Ok(());
         }
-        let own = self.log_dirs().collect::<Vec<_>>().join(",");
+        let own = self.paths().collect::<Vec<_>>().join(",");
         Err(ConfigError::new(
             CORDONED_LOG_DIRS,
             format!("must be * or a subset of the broker's log directories, {own}"),
         ))
     }
 }
+
+pub(super) const LOG_DIR_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
+    "log.dir", List(&[]) => Some("./corelog-data"),
+        "Log directories. `log.dirs` takes precedence.",
+        |config, value| {
+            if !config.values.is_set("log.dirs") {
+                config.log_dirs.set(value.list())?;
+            }
+        };
+    "log.dirs", List(&[]) => None,
+        "Log directories, usually one per disk. Directories can be added and reordered, but not removed.",
+        |config, value| config.log_dirs.set(value.list())?;
+    "metadata.log.dir", Text => None,
+        "The log directory that gets the metadata log at the first start, and the default of `log.dirs`.", LookedUp;
+    "cordoned.log.dirs", List(&[]) => Some(""),
+        "Log directories that get no new partitions. With all of them, or `*`, the broker gets no new replicas.",
+        |config, value| config.log_dirs.cordoned = value.list().into();
+};

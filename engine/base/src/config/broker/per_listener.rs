@@ -1,13 +1,12 @@
 //! Per-listener settings: `listener.name.<listener>.<key>` and `listener.name.<listener>.<mechanism>.<key>` (KIP-103,
 //! KIP-226).
 
-use alloc::format;
 use alloc::string::String;
 
 use super::{BrokerConfig, row};
 use crate::config::{ConfigError, ConfigKey, Value};
 
-const PREFIX: &str = "listener.name.";
+pub(super) const PREFIX: &str = "listener.name.";
 
 /// A broker key with a listener prefix.
 pub(in crate::config) struct ListenerKey {
@@ -44,35 +43,6 @@ impl ListenerKey {
     }
 }
 
-impl BrokerConfig {
-    /// Returns the value of `key` for the listener named `listener`: `listener.name.<listener>.<key>`, else `<key>`,
-    /// else the default. `None` if the key is unset and has no default.
-    ///
-    /// # Panics
-    /// If `key` is not a broker key.
-    #[must_use]
-    pub fn listener_value(&self, listener: &str, key: &str) -> Option<Value> {
-        let row = row(key).expect("key is known");
-        let set = self.prefixed_value(&format!("{PREFIX}{listener}.{key}")).or_else(|| self.effective_value(key));
-        set.cloned().or_else(|| row.parse(row.default?).ok())
-    }
-
-    /// Like [`Self::listener_value`], but `listener.name.<listener>.<mechanism>.<key>` takes precedence.
-    #[must_use]
-    pub fn mechanism_value(&self, listener: &str, mechanism: &str, key: &str) -> Option<Value> {
-        let set = self.prefixed_value(&format!("{PREFIX}{listener}.{mechanism}.{key}"));
-        set.cloned().or_else(|| self.listener_value(listener, key))
-    }
-
-    /// Returns the value of a key with a listener prefix, without any fallback. Case is ignored.
-    #[must_use]
-    pub fn prefixed_value(&self, name: &str) -> Option<&Value> {
-        let name = name.to_ascii_lowercase();
-        let levels = [&self.dynamic.per_broker.per_listener, &self.dynamic.cluster.per_listener, &self.per_listener];
-        levels.into_iter().find_map(|values| values.get(&name))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use alloc::string::ToString;
@@ -83,8 +53,8 @@ mod tests {
     fn most_specific_value_wins() {
         let mut config = BrokerConfig::default();
         let text = |value: Option<Value>| value.map(|value| value.to_string());
-        assert_eq!(text(config.listener_value("A", "ssl.client.auth")).unwrap(), "none");
-        assert_eq!(config.mechanism_value("A", "PLAIN", "sasl.jaas.config"), None);
+        assert_eq!(text(config.values.listener_value("A", "ssl.client.auth")).unwrap(), "none");
+        assert_eq!(config.values.mechanism_value("A", "PLAIN", "sasl.jaas.config"), None);
         for (key, value) in [
             ("sasl.jaas.config", "all"),
             ("listener.name.a.sasl.jaas.config", "listener"),
@@ -95,7 +65,7 @@ mod tests {
         for (listener, mechanism, expected) in
             [("A", "SCRAM-SHA-256", "mechanism"), ("A", "PLAIN", "listener"), ("B", "SCRAM-SHA-256", "all")]
         {
-            assert_eq!(text(config.mechanism_value(listener, mechanism, "sasl.jaas.config")).unwrap(), expected);
+            assert_eq!(text(config.values.mechanism_value(listener, mechanism, "sasl.jaas.config")).unwrap(), expected);
         }
         let error = config.set("listener.name.a.ssl.client.auth", "yes").unwrap_err();
         assert_eq!(error.key, "listener.name.a.ssl.client.auth");

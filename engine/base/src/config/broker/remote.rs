@@ -3,8 +3,9 @@
 use alloc::string::String;
 
 use super::BrokerConfig;
-use super::keys::{field, optional, topic_default};
-use crate::config::{ConfigError, ConfigKey, Kind};
+use super::keys::optional;
+use crate::config::key::{I32_MAX, keys};
+use crate::config::{ConfigError, ConfigKey};
 use crate::types::Micros;
 
 const ENABLE_KEY: &str = "remote.log.storage.system.enable";
@@ -77,153 +78,55 @@ fn rate(bytes_per_second: u64) -> Option<u64> {
     (bytes_per_second < i64::MAX as u64).then_some(bytes_per_second)
 }
 
-pub(super) const REMOTE_KEYS: &[ConfigKey<BrokerConfig>] = &[
-    field(
-        "corelog.remote.chunk.bytes",
-        Kind::Int(1_024, 64 << 20),
-        Some("4194304"),
+pub(super) const REMOTE_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
+    "corelog.remote.chunk.bytes", Int(1_024, 64 << 20) => Some("4194304"),
         "Size of the objects into which a segment is divided. Capped at 1/256 of a shard's memory.",
-        |config, value| {
-            config.remote.chunk_bytes = value.size();
-            Ok(())
-        },
-    ),
-    field(
-        "corelog.remote.orphan.grace.ms",
-        Kind::Long(0, i64::MAX),
-        Some("86400000"),
+        |config, value| config.remote.chunk_bytes = value.size();
+    "corelog.remote.orphan.grace.ms", Long(0, i64::MAX) => Some("86400000"),
         "How long a partition's leader keeps an uploaded segment that the metadata does not record.",
-        |config, value| {
-            config.remote.orphan_grace = duration(value.unsigned());
-            Ok(())
-        },
-    ),
-    field(
-        "corelog.remote.restore.enable",
-        Kind::Boolean,
-        Some("false"),
+        |config, value| config.remote.orphan_grace = duration(value.unsigned());
+    "corelog.remote.restore.enable", Boolean => Some("false"),
         "Whether `corelog restore` may be used. While it is set, whoever can create a topic can read the whole bucket.",
-        |config, value| {
-            config.remote.allows_restore = value.boolean();
-            Ok(())
-        },
-    ),
-    field(
-        URL_KEY,
-        Kind::Text,
-        None,
+        |config, value| config.remote.allows_restore = value.boolean();
+    URL_KEY, Text => None,
         "The object store: `s3://BUCKET/PREFIX`, or `file:///DIRECTORY` on a file system that all brokers share.",
-        |config, value| {
-            config.remote.url = optional(value);
-            Ok(())
-        },
-    ),
-    topic_default(
-        "log.local.retention.bytes",
-        Kind::Long(-2, i64::MAX),
-        Some("-2"),
-        "Default of `local.retention.bytes`.",
-    ),
-    topic_default("log.local.retention.ms", Kind::Long(-2, i64::MAX), Some("-2"), "Default of `local.retention.ms`."),
-    topic_default(
-        "log.remote.copy.lag.bytes",
-        Kind::Long(-1, i64::MAX),
-        Some("-1"),
-        "Default of `remote.copy.lag.bytes`.",
-    ),
-    topic_default("log.remote.copy.lag.ms", Kind::Long(-1, i64::MAX), Some("0"), "Default of `remote.copy.lag.ms`."),
-    field(
-        "remote.fetch.max.wait.ms",
-        Kind::Int(1, i32::MAX as i64),
-        Some("500"),
+        |config, value| config.remote.url = optional(value);
+    "log.local.retention.bytes", Long(-2, i64::MAX) => Some("-2"),
+        "Default of `local.retention.bytes`.", TopicDefault;
+    "log.local.retention.ms", Long(-2, i64::MAX) => Some("-2"),
+        "Default of `local.retention.ms`.", TopicDefault;
+    "log.remote.copy.lag.bytes", Long(-1, i64::MAX) => Some("-1"),
+        "Default of `remote.copy.lag.bytes`.", TopicDefault;
+    "log.remote.copy.lag.ms", Long(-1, i64::MAX) => Some("0"),
+        "Default of `remote.copy.lag.ms`.", TopicDefault;
+    "remote.fetch.max.wait.ms", Int(1, I32_MAX) => Some("500"),
         "How long a fetch waits for the object store. A later result is kept for the next fetch.",
-        |config, value| {
-            config.remote.fetch_wait = duration(value.unsigned());
-            Ok(())
-        },
-    ),
-    field(
-        "remote.list.offsets.request.timeout.ms",
-        Kind::Long(1, i64::MAX),
-        Some("30000"),
+        |config, value| config.remote.fetch_wait = duration(value.unsigned());
+    "remote.list.offsets.request.timeout.ms", Long(1, i64::MAX) => Some("30000"),
         "How long a timestamp lookup or a share group's read waits for the object store.",
-        |config, value| {
-            config.remote.lookup_timeout = duration(value.unsigned());
-            Ok(())
-        },
-    ),
-    field(
-        "remote.log.manager.copy.max.bytes.per.second",
-        Kind::Long(1, i64::MAX),
-        Some("9223372036854775807"),
+        |config, value| config.remote.lookup_timeout = duration(value.unsigned());
+    "remote.log.manager.copy.max.bytes.per.second", Long(1, i64::MAX) => Some("9223372036854775807"),
         "Limit on the rate at which the broker uploads records.",
-        |config, value| {
-            config.remote.copy_quota.bytes_per_second = rate(value.unsigned());
-            Ok(())
-        },
-    ),
-    field(
-        "remote.log.manager.copy.quota.window.num",
-        Kind::Int(1, i32::MAX as i64),
-        Some("11"),
+        |config, value| config.remote.copy_quota.bytes_per_second = rate(value.unsigned());
+    "remote.log.manager.copy.quota.window.num", Int(1, I32_MAX) => Some("11"),
         "Number of windows for which unused remote copy quota is kept.",
-        |config, value| {
-            config.remote.copy_quota.windows = value.unsigned();
-            Ok(())
-        },
-    ),
-    field(
-        "remote.log.manager.copy.quota.window.size.seconds",
-        Kind::Int(1, i32::MAX as i64),
-        Some("1"),
+        |config, value| config.remote.copy_quota.windows = value.unsigned();
+    "remote.log.manager.copy.quota.window.size.seconds", Int(1, I32_MAX) => Some("1"),
         "Length of a window of the remote copy quota.",
-        |config, value| {
-            config.remote.copy_quota.window_seconds = value.unsigned();
-            Ok(())
-        },
-    ),
-    field(
-        "remote.log.manager.fetch.max.bytes.per.second",
-        Kind::Long(1, i64::MAX),
-        Some("9223372036854775807"),
+        |config, value| config.remote.copy_quota.window_seconds = value.unsigned();
+    "remote.log.manager.fetch.max.bytes.per.second", Long(1, i64::MAX) => Some("9223372036854775807"),
         "Limit on the rate at which the broker downloads records for consumers.",
-        |config, value| {
-            config.remote.fetch_quota.bytes_per_second = rate(value.unsigned());
-            Ok(())
-        },
-    ),
-    field(
-        "remote.log.manager.fetch.quota.window.num",
-        Kind::Int(1, i32::MAX as i64),
-        Some("11"),
+        |config, value| config.remote.fetch_quota.bytes_per_second = rate(value.unsigned());
+    "remote.log.manager.fetch.quota.window.num", Int(1, I32_MAX) => Some("11"),
         "Number of windows for which unused remote fetch quota is kept.",
-        |config, value| {
-            config.remote.fetch_quota.windows = value.unsigned();
-            Ok(())
-        },
-    ),
-    field(
-        "remote.log.manager.fetch.quota.window.size.seconds",
-        Kind::Int(1, i32::MAX as i64),
-        Some("1"),
+        |config, value| config.remote.fetch_quota.windows = value.unsigned();
+    "remote.log.manager.fetch.quota.window.size.seconds", Int(1, I32_MAX) => Some("1"),
         "Length of a window of the remote fetch quota.",
-        |config, value| {
-            config.remote.fetch_quota.window_seconds = value.unsigned();
-            Ok(())
-        },
-    ),
-    field(
-        "remote.log.manager.task.interval.ms",
-        Kind::Long(1, i64::MAX),
-        Some("30000"),
+        |config, value| config.remote.fetch_quota.window_seconds = value.unsigned();
+    "remote.log.manager.task.interval.ms", Long(1, i64::MAX) => Some("30000"),
         "Interval at which tiered partitions are checked for uploads and retention, and group offsets are saved.",
-        |config, value| {
-            config.remote.task_interval = duration(value.unsigned());
-            Ok(())
-        },
-    ),
-    field(ENABLE_KEY, Kind::Boolean, Some("false"), "Whether topics may use tiered storage.", |config, value| {
-        config.remote.is_enabled = value.boolean();
-        Ok(())
-    }),
-];
+        |config, value| config.remote.task_interval = duration(value.unsigned());
+    ENABLE_KEY, Boolean => Some("false"),
+        "Whether topics may use tiered storage.",
+        |config, value| config.remote.is_enabled = value.boolean();
+};

@@ -31,44 +31,16 @@ pub struct ControllerDefaults {
     pub delete_topics: bool,
 }
 
-impl BrokerConfig {
-    /// Returns the facts that a broker publishes when it registers.
-    #[must_use]
-    pub fn broker_facts(&self) -> Vec<Fact> {
-        let id = BrokerId(self.node_id);
-        let log_dirs = u32::from(self.log_dir_count());
-        let listener = self.internal_listeners().and_then(|listeners| listeners.inter_broker.clone());
-        let factor = |key, factor: usize| unless_default(key, factor as u16);
-        Vec::from([
-            Fact::CordonedLogDirs(id, self.explicit(CORDONED_LOG_DIRS)),
-            Fact::LogDirCount(id, (log_dirs > 1).then_some(log_dirs)),
-            Fact::InterBrokerListener(id, listener),
-            Fact::OffsetsFactor(id, factor(OFFSETS_FACTOR, self.replication.internal_replication_factor)),
-            Fact::TransactionStateFactor(id, factor(TRANSACTION_FACTOR, self.transactions.topic_replication_factor)),
-            Fact::ShareStateFactor(id, factor(SHARE_FACTOR, self.share.topic_replication_factor)),
-        ])
-    }
-
-    /// Returns the records with which the active controller brings its facts in `image` up to date.
-    #[must_use]
-    pub fn controller_fact_changes(&self, image: &MetadataImage) -> Vec<MetadataRecord> {
-        let facts = [
-            Fact::NumPartitions(unless_default(NUM_PARTITIONS, self.num_partitions)),
-            Fact::DefaultReplicationFactor(unless_default(REPLICATION_FACTOR, self.default_replication_factor)),
-            Fact::DeleteTopics(unless_default(DELETE_TOPICS, self.delete_topics)),
-        ];
-        facts.into_iter().filter(|fact| !image.facts().contains(fact)).map(MetadataRecord::Fact).collect()
-    }
-
+impl ControllerDefaults {
     /// Returns the active controller's settings for topics.
     #[must_use]
-    pub fn controller_defaults(&self, image: &MetadataImage) -> ControllerDefaults {
+    pub fn new(config: &BrokerConfig, image: &MetadataImage) -> ControllerDefaults {
         let own = ControllerDefaults {
-            num_partitions: self.num_partitions,
-            replication_factor: self.default_replication_factor,
-            delete_topics: self.delete_topics,
+            num_partitions: config.topics.num_partitions,
+            replication_factor: config.topics.replication_factor,
+            delete_topics: config.topics.allows_deletion,
         };
-        if image.nodes().values().filter(|node| node.is_controller).all(|node| node.id.0 == self.node_id) {
+        if image.nodes().values().filter(|node| node.is_controller).all(|node| node.id.0 == config.node_id) {
             return own;
         }
 
@@ -80,20 +52,48 @@ impl BrokerConfig {
         }
     }
 
-    /// Returns each internal topic with the lowest replication factor that a registered broker configures for it.
+    /// Returns the records with which the active controller brings its facts in `image` up to date.
     #[must_use]
-    pub fn internal_replication_factors(&self, image: &MetadataImage) -> [(&'static str, usize); 3] {
-        let lowest = |key, published: &BTreeMap<BrokerId, u16>| {
-            let factors = image.brokers().keys().map(|id| published.get(id).copied().unwrap_or_else(|| default(key)));
-            factors.min().map_or(1, usize::from)
-        };
-        let facts = image.facts();
-        [
-            (OFFSETS_TOPIC, lowest(OFFSETS_FACTOR, &facts.offsets_factors)),
-            (TRANSACTION_STATE_TOPIC, lowest(TRANSACTION_FACTOR, &facts.transaction_state_factors)),
-            (SHARE_STATE_TOPIC, lowest(SHARE_FACTOR, &facts.share_state_factors)),
-        ]
+    pub fn fact_changes(config: &BrokerConfig, image: &MetadataImage) -> Vec<MetadataRecord> {
+        let facts = [
+            Fact::NumPartitions(unless_default(NUM_PARTITIONS, config.topics.num_partitions)),
+            Fact::DefaultReplicationFactor(unless_default(REPLICATION_FACTOR, config.topics.replication_factor)),
+            Fact::DeleteTopics(unless_default(DELETE_TOPICS, config.topics.allows_deletion)),
+        ];
+        facts.into_iter().filter(|fact| !image.facts().contains(fact)).map(MetadataRecord::Fact).collect()
     }
+}
+
+/// Returns the facts that a broker publishes when it registers.
+#[must_use]
+pub fn broker_facts(config: &BrokerConfig) -> Vec<Fact> {
+    let id = BrokerId(config.node_id);
+    let log_dirs = u32::from(config.log_dirs.count());
+    let listener = config.internal_listeners().and_then(|listeners| listeners.inter_broker.clone());
+    let factor = |key, factor: usize| unless_default(key, factor as u16);
+    Vec::from([
+        Fact::CordonedLogDirs(id, config.values.explicit(CORDONED_LOG_DIRS)),
+        Fact::LogDirCount(id, (log_dirs > 1).then_some(log_dirs)),
+        Fact::InterBrokerListener(id, listener),
+        Fact::OffsetsFactor(id, factor(OFFSETS_FACTOR, config.replication.internal_replication_factor)),
+        Fact::TransactionStateFactor(id, factor(TRANSACTION_FACTOR, config.transactions.topic_replication_factor)),
+        Fact::ShareStateFactor(id, factor(SHARE_FACTOR, config.share.topic_replication_factor)),
+    ])
+}
+
+/// Returns each internal topic with the lowest replication factor that a registered broker configures for it.
+#[must_use]
+pub fn internal_replication_factors(image: &MetadataImage) -> [(&'static str, usize); 3] {
+    let lowest = |key, published: &BTreeMap<BrokerId, u16>| {
+        let factors = image.brokers().keys().map(|id| published.get(id).copied().unwrap_or_else(|| default(key)));
+        factors.min().map_or(1, usize::from)
+    };
+    let facts = image.facts();
+    [
+        (OFFSETS_TOPIC, lowest(OFFSETS_FACTOR, &facts.offsets_factors)),
+        (TRANSACTION_STATE_TOPIC, lowest(TRANSACTION_FACTOR, &facts.transaction_state_factors)),
+        (SHARE_STATE_TOPIC, lowest(SHARE_FACTOR, &facts.share_state_factors)),
+    ]
 }
 
 fn default<T: FromStr>(key: &str) -> T {

@@ -5,20 +5,19 @@ use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
+use corelog_metadata::MetadataRecord;
 use corelog_wire::sasl::jaas::{self, JaasError, LoginModule};
 use corelog_wire::sasl::scram::ScramHash;
 use corelog_wire::sasl::{Mechanism, SecretBytes};
 
 use super::BrokerConfig;
-use super::keys::{field, looked_up};
-use crate::config::Kind::{Boolean, Class, Int, List, Long, Password, Text};
+use crate::config::key::{I32_MAX, keys};
 use crate::config::{ConfigError, ConfigKey, Value};
 use crate::types::{ListenerId, Micros};
 
 /// The key that names a JAAS file. The engine passes the file's text to [`SaslConfig::set_jaas_file`].
 pub const JAAS_FILE_KEY: &str = "corelog.sasl.jaas.file";
 
-const I32_MAX: i64 = i32::MAX as i64;
 const MECHANISMS: &str = "sasl.enabled.mechanisms";
 const JAAS: &str = "sasl.jaas.config";
 const CALLBACK_HANDLER: &str = "sasl.server.callback.handler.class";
@@ -60,6 +59,8 @@ pub struct SaslConfig {
     pub token_validity_ms: i64,
     /// `delegation.token.expiry.check.interval.ms`.
     pub token_retention_ms: i64,
+    /// The records that create the [initial users](super::InitialCredential) in a cluster without users. Recovery derives them.
+    pub initial_user_records: Vec<MetadataRecord>,
     jaas_file: BTreeMap<String, Vec<LoginModule>>,
 }
 
@@ -135,41 +136,32 @@ pub struct OAuthConfig {
     pub module: Option<LoginModule>,
 }
 
-impl BrokerConfig {
+impl SaslListener {
     /// Returns the SASL settings of each client listener in [`ListenerId`] order, or `None` if it does not use SASL.
-    /// Those of the [controller listener](Self::controller_listener) follow.
+    /// Those of the [controller listener](BrokerConfig::controller_listener) follow.
     ///
     /// # Errors
-    /// Fails if a setting cannot be honoured. [`Self::validate`] reports the same.
-    pub fn sasl_listeners(&self) -> Result<Vec<Option<SaslListener>>, ConfigError> {
-        if self.sasl.initial_user.is_empty() != self.sasl.initial_password.expose().is_empty() {
+    /// Fails if a setting cannot be honoured. [`BrokerConfig::validate`] reports the same.
+    pub fn all(config: &BrokerConfig) -> Result<Vec<Option<SaslListener>>, ConfigError> {
+        if config.sasl.initial_user.is_empty() != config.sasl.initial_password.expose().is_empty() {
             return Err(ConfigError::new(INITIAL_USER, format!("must be set together with {INITIAL_PASSWORD}")));
         }
 
         let mut settings = Vec::new();
-        for (id, listener) in (0..=u8::MAX).zip(self.listeners.iter()) {
-            let is_sasl = self.listeners.protocol(ListenerId(id)).is_sasl();
-            settings.push(if is_sasl { Some(self.sasl_listener(&listener.name)?) } else { None });
+        for (id, listener) in (0..=u8::MAX).zip(config.listeners.iter()) {
+            let is_sasl = config.listeners.protocol(ListenerId(id)).is_sasl();
+            settings.push(if is_sasl { Some(SaslListener::new(config, &listener.name)?) } else { None });
         }
-        if let Some(id) = self.controller_listener() {
-            let name = &self.listeners.get(id).name;
-            let is_sasl = self.uses(name, super::SecurityProtocol::is_sasl);
-            settings.push(if is_sasl { Some(self.sasl_listener(name)?) } else { None });
+        if let Some(id) = config.controller_listener() {
+            let name = &config.listeners.get(id).name;
+            let is_sasl = config.listeners.uses(name, super::SecurityProtocol::is_sasl);
+            settings.push(if is_sasl { Some(SaslListener::new(config, name)?) } else { None });
         }
         Ok(settings)
     }
 
-    /// Returns the login module of a mechanism on a listener, if there is one.
-    pub(super) fn login_module(
-        &self,
-        listener: &str,
-        mechanism: Mechanism,
-    ) -> Result<Option<LoginModule>, ConfigError> {
-        MechanismSettings { config: self, listener, mechanism }.login_module()
-    }
-
-    pub(super) fn sasl_listener(&self, listener: &str) -> Result<SaslListener, ConfigError> {
-        let value = |key| self.listener_value(listener, key).expect("the key has a default");
+    pub(super) fn new(config: &BrokerConfig, listener: &str) -> Result<SaslListener, ConfigError> {
+        let value = |key| config.values.listener_value(listener, key).expect("the key has a default");
         let frame_bytes_max = value("sasl.server.max.receive.size").size();
         let mut sasl = SaslListener {
             mechanisms: Vec::new(),
@@ -185,7 +177,7 @@ impl BrokerConfig {
         };
         for name in value(MECHANISMS).list() {
             let mechanism = Mechanism::from_name(name).ok_or_else(|| unusable(&format!("{name} is not supported")))?;
-            let settings = MechanismSettings { config: self, listener, mechanism };
+            let settings = MechanismSettings { config, listener, mechanism };
             settings.check_class(CALLBACK_HANDLER)?;
             let module = settings.login_module()?;
             match mechanism {
@@ -203,6 +195,15 @@ impl BrokerConfig {
     }
 }
 
+/// Returns the login module of a mechanism on a listener, if there is one.
+pub(super) fn login_module(
+    config: &BrokerConfig,
+    listener: &str,
+    mechanism: Mechanism,
+) -> Result<Option<LoginModule>, ConfigError> {
+    MechanismSettings { config, listener, mechanism }.login_module()
+}
+
 /// Looks up the settings of one mechanism on one listener.
 struct MechanismSettings<'a> {
     config: &'a BrokerConfig,
@@ -212,7 +213,10 @@ struct MechanismSettings<'a> {
 
 impl MechanismSettings<'_> {
     fn value(&self, key: &str) -> Value {
-        self.config.mechanism_value(self.listener, self.mechanism.name(), key).unwrap_or(Value::Text(String::new()))
+        self.config
+            .values
+            .mechanism_value(self.listener, self.mechanism.name(), key)
+            .unwrap_or(Value::Text(String::new()))
     }
 
     fn text(&self, key: &str) -> Option<String> {
@@ -319,82 +323,70 @@ impl MechanismSettings<'_> {
     }
 }
 
-/// Calls `with`, which gives a closure in [`keys`] its argument type.
-fn convert<T>(value: &Value, with: fn(&Value) -> T) -> T {
-    with(value)
-}
-
-/// Defines keys from `name, type => default, documentation;` entries. `, field = |value| expression` adds a setter.
-macro_rules! keys {
-    ($($name:expr, $kind:expr => $default:expr, $doc:literal $(, $field:ident = $convert:expr)?;)*) => {
-        &[$(keys!(@row $name, $kind, $default, $doc $(, $field, $convert)?)),*]
-    };
-    (@row $name:expr, $kind:expr, $default:expr, $doc:literal) => { looked_up($name, $kind, $default, $doc) };
-    (@row $name:expr, $kind:expr, $default:expr, $doc:literal, $field:ident, $convert:expr) => {
-        field($name, $kind, $default, $doc, |config, value| {
-            config.sasl.$field = convert(value, $convert);
-            Ok(())
-        })
-    };
-}
-
 pub(super) const SASL_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
     MECHANISMS, List(&[]) => Some("GSSAPI"),
-        "SASL mechanisms of a SASL listener: GSSAPI, PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER.";
+        "SASL mechanisms of a SASL listener: GSSAPI, PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER.", LookedUp;
     JAAS, Password => None,
-        "JAAS login module. For PLAIN, each option user_NAME defines a user and its password.";
+        "JAAS login module. For PLAIN, each option user_NAME defines a user and its password.", LookedUp;
     JAAS_FILE_KEY, Text => None,
-        "JAAS file with a KafkaServer section. Defaults to -Djava.security.auth.login.config in KAFKA_OPTS.";
+        "JAAS file with a KafkaServer section. Defaults to -Djava.security.auth.login.config in KAFKA_OPTS.", LookedUp;
     CALLBACK_HANDLER, Class => None,
-        "SASL server callback handler class. Only those of Kafka are accepted.";
+        "SASL server callback handler class. Only those of Kafka are accepted.", LookedUp;
     "sasl.server.max.receive.size", Int(1, I32_MAX) => Some("524288"),
-        "Maximum request size before authentication.";
+        "Maximum request size before authentication.", LookedUp;
     "connections.max.reauth.ms", Long(i64::MIN, i64::MAX) => Some("0"),
-        "Session lifetime before reauthentication is required; 0 for unlimited.";
+        "Session lifetime before reauthentication is required; 0 for unlimited.", LookedUp;
     "connection.failed.authentication.delay.ms", Int(0, I32_MAX) => Some("100"),
-        "Delay before closing a connection that failed authentication.", failure_delay_ms = Value::unsigned;
+        "Delay before closing a connection that failed authentication.",
+        |config, value| config.sasl.failure_delay_ms = value.unsigned();
     "corelog.sasl.timeout.ms", Int(1, I32_MAX) => Some("10000"),
-        "Time within which a connection must complete SASL authentication.", timeout_ms = Value::unsigned;
+        "Time within which a connection must complete SASL authentication.",
+        |config, value| config.sasl.timeout_ms = value.unsigned();
     "corelog.sasl.pending.connections.max", Int(1, I32_MAX) => Some("1024"),
         "Unauthenticated connections per shard. Beyond it, the oldest of the address with the most is closed.",
-        pending_max = Value::size;
+        |config, value| config.sasl.pending_max = value.size();
     INITIAL_USER, Text => None,
-        "SCRAM user that is created at startup if the cluster has none.", initial_user = |value| value.text().into();
+        "SCRAM user that is created at startup if the cluster has none.",
+        |config, value| config.sasl.initial_user = value.text().into();
     INITIAL_PASSWORD, Password => None,
-        "Password of corelog.sasl.initial.user.", initial_password = |value| SecretBytes::new(value.text());
+        "Password of corelog.sasl.initial.user.",
+        |config, value| config.sasl.initial_password = SecretBytes::new(value.text());
     "delegation.token.secret.key", Password => None,
         "Secret from which delegation tokens are derived; the same on all brokers. Enables delegation tokens.",
-        token_key = |value| super::keys::optional(value).map(SecretBytes::new);
+        |config, value| config.sasl.token_key = super::keys::optional(value).map(SecretBytes::new);
     "delegation.token.max.lifetime.ms", Long(1, i64::MAX) => Some("604800000"),
-        "Maximum lifetime of a delegation token.", token_lifetime_ms = Value::number;
+        "Maximum lifetime of a delegation token.",
+        |config, value| config.sasl.token_lifetime_ms = value.number();
     "delegation.token.expiry.time.ms", Long(1, i64::MAX) => Some("86400000"),
-        "Validity period of a delegation token between renewals.", token_validity_ms = Value::number;
+        "Validity period of a delegation token between renewals.",
+        |config, value| config.sasl.token_validity_ms = value.number();
     "delegation.token.expiry.check.interval.ms", Long(1, i64::MAX) => Some("3600000"),
-        "Time for which an expired delegation token is still listed.", token_retention_ms = Value::number;
+        "Time for which an expired delegation token is still listed.",
+        |config, value| config.sasl.token_retention_ms = value.number();
     KERBEROS_RULES, List(&[]) => Some("DEFAULT"),
-        "Rules that map Kerberos principals to user names.";
+        "Rules that map Kerberos principals to user names.", LookedUp;
     JWKS_URL, Text => None,
-        "URL of the OAuth provider's JWKS.";
+        "URL of the OAuth provider's JWKS.", LookedUp;
     "sasl.oauthbearer.jwks.endpoint.refresh.ms", Long(1, i64::MAX) => Some("3600000"),
-        "JWKS refresh interval.";
+        "JWKS refresh interval.", LookedUp;
     "sasl.oauthbearer.jwks.endpoint.retry.backoff.ms", Long(0, i64::MAX) => Some("100"),
-        "Initial backoff between JWKS requests.";
+        "Initial backoff between JWKS requests.", LookedUp;
     "sasl.oauthbearer.jwks.endpoint.retry.backoff.max.ms", Long(0, i64::MAX) => Some("10000"),
-        "Maximum backoff between JWKS requests.";
+        "Maximum backoff between JWKS requests.", LookedUp;
     "sasl.oauthbearer.expected.issuer", Text => None,
-        "Required token issuer.";
+        "Required token issuer.", LookedUp;
     "sasl.oauthbearer.expected.audience", List(&[]) => Some(""),
-        "Accepted token audiences.";
+        "Accepted token audiences.", LookedUp;
     "sasl.oauthbearer.allow.unverified.issuer", Boolean => Some("false"),
-        "Whether sasl.oauthbearer.expected.issuer may be unset.";
+        "Whether sasl.oauthbearer.expected.issuer may be unset.", LookedUp;
     "sasl.oauthbearer.allow.unverified.audience", Boolean => Some("false"),
-        "Whether sasl.oauthbearer.expected.audience may be unset.";
+        "Whether sasl.oauthbearer.expected.audience may be unset.", LookedUp;
     "sasl.oauthbearer.clock.skew.seconds", Int(0, I32_MAX) => Some("30"),
-        "Tolerated clock skew of the OAuth provider.";
+        "Tolerated clock skew of the OAuth provider.", LookedUp;
     "sasl.oauthbearer.sub.claim.name", Text => Some("sub"),
-        "Name of the token's subject claim.";
+        "Name of the token's subject claim.", LookedUp;
     "sasl.oauthbearer.scope.claim.name", Text => Some("scope"),
-        "Name of the token's scope claim.";
+        "Name of the token's scope claim.", LookedUp;
     JWT_VALIDATOR, Class => Some("org.apache.kafka.common.security.oauthbearer.DefaultJwtValidator"),
-        "Class that checks OAuth tokens. Only those of Kafka are accepted.";
+        "Class that checks OAuth tokens. Only those of Kafka are accepted.", LookedUp;
 };

@@ -3,10 +3,9 @@
 use alloc::string::String;
 use alloc::vec::Vec;
 
-use super::keys::field;
 use super::{BrokerConfig, Endpoint};
 use crate::config::error::ConfigErrorKind;
-use crate::config::key::{ConfigKey, Kind, Value};
+use crate::config::key::{ConfigKey, Value, keys};
 
 /// The settings of the schema registry and the HTTP gateway.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -38,36 +37,17 @@ fn parse_origin(text: &str) -> Result<String, ConfigErrorKind> {
 }
 
 /// The broker keys for the REST services.
-pub(super) const SERVICE_KEYS: &[ConfigKey<BrokerConfig>] = &[
-    field(
-        "corelog.http.allowed.origins",
-        Kind::List(&[]),
-        Some(""),
+pub(super) const SERVICE_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
+    "corelog.http.allowed.origins", List(&[]) => Some(""),
         "Web sites whose pages may use the schema registry and the HTTP gateway (CORS), as SCHEME://HOST[:PORT].",
         |config, value| {
             let origins = value.list().iter().map(|text| parse_origin(text));
             config.services.allowed_origins = origins.collect::<Result<_, _>>()?;
-            Ok(())
-        },
-    ),
-    field(
-        ServicesConfig::GATEWAY_KEY,
-        Kind::Text,
-        Some(""),
+        };
+    ServicesConfig::GATEWAY_KEY, Text => Some(""),
         "Listen address of the HTTP gateway, as HOST:PORT (`--http-gateway`). Empty for none.",
-        |config, value| {
-            config.services.gateway = parse_listener(value)?;
-            Ok(())
-        },
-    ),
-    field(
-        ServicesConfig::REGISTRY_KEY,
-        Kind::Text,
-        Some(""),
+        |config, value| config.services.gateway = parse_listener(value)?;
+    ServicesConfig::REGISTRY_KEY, Text => Some(""),
         "Listen address of the schema registry, as HOST:PORT (`--schema-registry`). Empty for none.",
-        |config, value| {
-            config.services.registry = parse_listener(value)?;
-            Ok(())
-        },
-    ),
-];
+        |config, value| config.services.registry = parse_listener(value)?;
+};

@@ -5,9 +5,9 @@
 //! - Settings only lengthen a timeout, and only shorten the interval of the messages that it waits for.
 //! - A timeout grows with those that it must outlast, and with the session, which says how slow the nodes may be.
 
-use super::keys::field;
 use super::{BrokerConfig, ReplicationConfig};
-use crate::config::{ConfigKey, Kind, Value};
+use crate::config::key::{I32_MAX, I32_MIN, keys};
+use crate::config::{ConfigKey, Value};
 use crate::types::Micros;
 
 /// Longest heartbeat interval. A broker does not know the controller's session timeout, so it must fit the shortest.
@@ -22,9 +22,6 @@ const CONTROLLER_WAIT_MS_MIN: u64 = 5_000;
 const COMMIT_MS_MIN: u64 = 10_000;
 const REPLICA_SOCKET_MS_MIN: u64 = 5_000;
 const CONNECTION_SETUP_MS_MIN: u64 = 2_000;
-
-const I32_MIN: i64 = i32::MIN as i64;
-const I32_MAX: i64 = i32::MAX as i64;
 
 /// The values of Kafka's timeout keys, in milliseconds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -97,68 +94,27 @@ fn millis(value: &Value) -> u64 {
 }
 
 /// The broker keys for timeouts between nodes.
-pub(super) const TIMEOUT_KEYS: &[ConfigKey<BrokerConfig>] = &[
-    field(
-        "controller.quorum.election.timeout.ms",
-        Kind::Int(0, I32_MAX),
-        Some("300"),
+pub(super) const TIMEOUT_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
+    "controller.quorum.election.timeout.ms", Int(0, I32_MAX) => Some("300"),
         "Least time that a candidate waits for votes. The quorum uses the longer of this and its fetch timeout.",
-        |config, value| {
-            config.replication.timeouts.quorum_election_ms = millis(value);
-            Ok(())
-        },
-    ),
-    field(
-        "controller.quorum.fetch.timeout.ms",
-        Kind::Int(0, I32_MAX),
-        Some("300"),
-        "Least time without leader contact after which a voter starts an election, or a leader without a majority resigns.",
-        |config, value| {
-            config.replication.timeouts.quorum_fetch_ms = millis(value);
-            Ok(())
-        },
-    ),
-    field(
-        "controller.quorum.request.timeout.ms",
-        Kind::Int(0, I32_MAX),
-        Some("2000"),
+        |config, value| config.replication.timeouts.quorum_election_ms = millis(value);
+    "controller.quorum.fetch.timeout.ms", Int(0, I32_MAX) => Some("300"),
+        "Least time without leader contact after which a voter starts an election, or a leader without a majority \
+         resigns.",
+        |config, value| config.replication.timeouts.quorum_fetch_ms = millis(value);
+    "controller.quorum.request.timeout.ms", Int(0, I32_MAX) => Some("2000"),
         "Least time without input after which a connection within the quorum is replaced.",
-        |config, value| {
-            config.replication.timeouts.quorum_request_ms = millis(value);
-            Ok(())
-        },
-    ),
-    field(
-        "request.timeout.ms",
-        Kind::Int(I32_MIN, I32_MAX),
-        Some("15000"),
+        |config, value| config.replication.timeouts.quorum_request_ms = millis(value);
+    "request.timeout.ms", Int(I32_MIN, I32_MAX) => Some("15000"),
         "Least time that a broker waits for the controller's response to a request.",
-        |config, value| {
-            config.replication.timeouts.request_ms = millis(value);
-            Ok(())
-        },
-    ),
-    field(
-        "replica.socket.timeout.ms",
-        Kind::Int(I32_MIN, I32_MAX),
-        Some("5000"),
+        |config, value| config.replication.timeouts.request_ms = millis(value);
+    "replica.socket.timeout.ms", Int(I32_MIN, I32_MAX) => Some("5000"),
         "Least time without input after which a follower replaces its connection to a leader.",
-        |config, value| {
-            config.replication.timeouts.replica_socket_ms = millis(value);
-            Ok(())
-        },
-    ),
-    field(
-        "socket.connection.setup.timeout.ms",
-        Kind::Long(i64::MIN, i64::MAX),
-        Some("2000"),
+        |config, value| config.replication.timeouts.replica_socket_ms = millis(value);
+    "socket.connection.setup.timeout.ms", Long(i64::MIN, i64::MAX) => Some("2000"),
         "Least time allowed for a TCP connection to another node, without the name lookup and the handshake.",
-        |config, value| {
-            config.replication.timeouts.connection_setup_ms = millis(value);
-            Ok(())
-        },
-    ),
-];
+        |config, value| config.replication.timeouts.connection_setup_ms = millis(value);
+};
 
 #[cfg(test)]
 mod tests {

@@ -1,10 +1,8 @@
 //! Transaction coordinator configuration.
 
 use super::BrokerConfig;
-use super::keys::field;
-use crate::config::{ConfigKey, Kind};
-
-const I32_MAX: i64 = i32::MAX as i64;
+use crate::config::ConfigKey;
+use crate::config::key::{I32_MAX, keys};
 
 /// Settings of the transaction coordinator and of `__transaction_state`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -25,75 +23,26 @@ pub struct TransactionsConfig {
     pub load_buffer_bytes: usize,
 }
 
-pub(super) const TRANSACTION_KEYS: &[ConfigKey<BrokerConfig>] = &[
-    field(
-        "transaction.max.timeout.ms",
-        Kind::Int(1, I32_MAX),
-        Some("900000"),
+pub(super) const TRANSACTION_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
+    "transaction.max.timeout.ms", Int(1, I32_MAX) => Some("900000"),
         "Maximum transaction timeout that a producer may request.",
-        |config, value| {
-            config.transactions.timeout_ms_max = value.int();
-            Ok(())
-        },
-    ),
-    field(
-        "transactional.id.expiration.ms",
-        Kind::Int(1, I32_MAX),
-        Some("604800000"),
+        |config, value| config.transactions.timeout_ms_max = value.int();
+    "transactional.id.expiration.ms", Int(1, I32_MAX) => Some("604800000"),
         "Idle time after which a transactional id expires.",
-        |config, value| {
-            config.transactions.id_expiration_ms = value.number();
-            Ok(())
-        },
-    ),
-    field(
-        "transaction.state.log.num.partitions",
-        Kind::Int(1, I32_MAX),
-        Some("50"),
+        |config, value| config.transactions.id_expiration_ms = value.number();
+    "transaction.state.log.num.partitions", Int(1, I32_MAX) => Some("50"),
         "Partition count with which `__transaction_state` is created.",
-        |config, value| {
-            config.transactions.topic_partitions = value.int();
-            Ok(())
-        },
-    ),
-    field(
-        "transaction.state.log.replication.factor",
-        Kind::Short(1, i16::MAX as i64),
-        Some("3"),
+        |config, value| config.transactions.topic_partitions = value.int();
+    "transaction.state.log.replication.factor", Short(1, i16::MAX as i64) => Some("3"),
         "Replication factor of `__transaction_state`. With fewer brokers, replicas are added as brokers join.",
-        |config, value| {
-            config.transactions.topic_replication_factor = value.size();
-            Ok(())
-        },
-    ),
-    field(
-        "transaction.state.log.min.isr",
-        Kind::Int(1, I32_MAX),
-        Some("2"),
+        |config, value| config.transactions.topic_replication_factor = value.size();
+    "transaction.state.log.min.isr", Int(1, I32_MAX) => Some("2"),
         "Minimum ISR size with which `__transaction_state` is created. Capped at its replica count.",
-        |config, value| {
-            config.transactions.topic_min_isr = value.int();
-            Ok(())
-        },
-    ),
-    field(
-        "transaction.state.log.segment.bytes",
-        Kind::Int(1, I32_MAX),
-        Some("104857600"),
+        |config, value| config.transactions.topic_min_isr = value.int();
+    "transaction.state.log.segment.bytes", Int(1, I32_MAX) => Some("104857600"),
         "Segment size with which `__transaction_state` is created.",
-        |config, value| {
-            config.transactions.topic_segment_bytes = value.unsigned();
-            Ok(())
-        },
-    ),
-    field(
-        "transaction.state.log.load.buffer.size",
-        Kind::Int(1, I32_MAX),
-        Some("5242880"),
+        |config, value| config.transactions.topic_segment_bytes = value.unsigned();
+    "transaction.state.log.load.buffer.size", Int(1, I32_MAX) => Some("5242880"),
         "Read size in bytes for loading `__transaction_state`. Capped at 1 MiB.",
-        |config, value| {
-            config.transactions.load_buffer_bytes = value.size();
-            Ok(())
-        },
-    ),
-];
+        |config, value| config.transactions.load_buffer_bytes = value.size();
+};

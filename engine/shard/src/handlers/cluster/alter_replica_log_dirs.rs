@@ -28,7 +28,7 @@ pub(crate) fn handle(
 ) -> Result<HandlerResult, RequestError> {
     let local = for_each_entry(request_cx, |path, topic, index| start_move(cx, request_cx, path, topic, index))?;
     let to = request_cx.to;
-    if cx.config.log_dir_count() == 1 {
+    if cx.config.log_dirs.count() == 1 {
         return Ok(respond(to, [local].into()));
     }
 
@@ -72,11 +72,11 @@ fn start_move(
     topic: &str,
     index: i32,
 ) -> Result<(), ErrorCode> {
-    let log_dir = cx.config.log_dir_number(path).ok_or(ErrorCode::LOG_DIR_NOT_FOUND)?;
-    if cx.config.offline_log_dirs.contains(log_dir) {
+    let log_dir = cx.config.log_dirs.number(path).ok_or(ErrorCode::LOG_DIR_NOT_FOUND)?;
+    if cx.config.log_dirs.offline.contains(log_dir) {
         return Err(ErrorCode::KAFKA_STORAGE_ERROR);
     }
-    if cx.config.is_cordoned(path) {
+    if cx.config.log_dirs.is_cordoned(path) {
         return Err(ErrorCode::INVALID_REPLICA_ASSIGNMENT);
     }
 
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn all_versions_accept_only_current_dir() {
         for shards in [1, 3] {
-            let mut host = TestBroker::with_shards(shards, |config| config.data_dir = DIRECTORY.to_string());
+            let mut host = TestBroker::with_shards(shards, |config| config.log_dirs.data_dir = DIRECTORY.to_string());
             host.create_topic("t", 3, &[]);
             let id = host.open(on_shard(shards as u16 - 1, 1));
             for version in 1..=2 {
@@ -169,7 +169,7 @@ mod tests {
 
     #[test]
     fn remote_replica_is_not_available() {
-        let mut host = TestBroker::with(|config| config.data_dir = DIRECTORY.to_string());
+        let mut host = TestBroker::with(|config| config.log_dirs.data_dir = DIRECTORY.to_string());
         host.create_topic("t", 1, &[]);
         host.config().node_id += 1;
         let id = host.open(1);

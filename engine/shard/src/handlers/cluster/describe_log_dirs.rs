@@ -86,14 +86,14 @@ fn respond(cx: &Context<'_>, to: ReplyTo, shards: Vec<PartitionsByTopic>) -> Han
         partitions.sort_unstable_by_key(|partition| partition.partition_index);
     }
 
-    let mut topics = vec![Vec::new(); cx.config.log_dir_count().into()];
+    let mut topics = vec![Vec::new(); cx.config.log_dirs.count().into()];
     for ((log_dir, name), partitions) in &found {
         topics[usize::from(*log_dir)].push(DescribeLogDirsTopic { name, partitions: partitions.into() });
     }
 
     let usable_bytes = |volume: Volume| if cx.partitions.is_full(volume) { 0 } else { bytes(volume.free_bytes) };
     let describe = |(number, log_dir): (usize, _)| {
-        let is_offline = cx.config.offline_log_dirs.contains(number as u8);
+        let is_offline = cx.config.log_dirs.offline.contains(number as u8);
         let volume = if is_offline { None } else { cx.partitions.volume(number, topics.len()) };
         DescribeLogDirsResult {
             error_code: if is_offline { ErrorCode::KAFKA_STORAGE_ERROR } else { ErrorCode::NONE },
@@ -101,10 +101,10 @@ fn respond(cx: &Context<'_>, to: ReplyTo, shards: Vec<PartitionsByTopic>) -> Han
             topics: (&topics[number]).into(),
             total_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, |Volume { total_bytes, .. }| bytes(total_bytes)),
             usable_bytes: volume.map_or(VOLUME_BYTES_UNKNOWN, usable_bytes),
-            is_cordoned: cx.config.is_cordoned(log_dir),
+            is_cordoned: cx.config.log_dirs.is_cordoned(log_dir),
         }
     };
-    let results: Vec<_> = cx.config.log_dirs().enumerate().map(describe).collect();
+    let results: Vec<_> = cx.config.log_dirs.paths().enumerate().map(describe).collect();
     to.respond(&DescribeLogDirsResponse { results: (&results).into(), ..DescribeLogDirsResponse::default() })
 }
 

@@ -167,7 +167,7 @@ fn alter_resource(
         BROKER_LOGGER_RESOURCE => {
             check_broker_id(cx, resource.name)?;
             let ConfigChange::Incremental(operations) = change else { return Err(unknown_resource(resource.kind)) };
-            broker_loggers::alter(&cx.config.loggers, operations, validate_only)?;
+            broker_loggers::alter(cx.loggers, operations, validate_only)?;
             if !validate_only {
                 broker_loggers::audit(cx, request_cx, operations);
             }
@@ -304,7 +304,7 @@ fn check_cordoned(cx: &Context<'_>, broker: BrokerId, dirs: &str) -> Result<(), 
     if broker.0 != cx.config.node_id && (!is_wildcard || cx.metadata.image().is_unfenced(broker)) {
         return Err(invalid_request(format!("{CORDONED_LOG_DIRS} must be sent to broker {broker}")));
     }
-    cx.config.check_cordoned(dirs).map_err(|error| invalid_request(error.to_string()))
+    cx.config.log_dirs.check_cordoned(dirs).map_err(|error| invalid_request(error.to_string()))
 }
 
 fn alter_group_or_subscription(

@@ -10,8 +10,8 @@ use alloc::{format, vec};
 
 use bytes::Bytes;
 use corelog_base::config::{
-    BrokerConfig, ConfigDescription, ConfigSynonym, Kind, describe_broker, describe_client_metrics, describe_cluster,
-    describe_group, describe_topic,
+    BrokerConfig, ConfigDescription, ConfigSynonym, Kind, Loggers, describe_broker, describe_client_metrics,
+    describe_cluster, describe_group, describe_topic,
 };
 use corelog_base::limits;
 use corelog_metadata::controller::Rejection;
@@ -45,7 +45,7 @@ enum Source {
     Broker,
     Group(Arc<BTreeMap<String, String>>),
     ClientMetrics(Arc<BTreeMap<String, String>>),
-    Loggers,
+    Loggers(Arc<Loggers>),
 }
 
 pub(crate) fn handle(
@@ -188,7 +188,7 @@ fn describe(config: &BrokerConfig, resource: &DescribeConfigsResource<'_>, sourc
         Source::Broker => describe_broker(config, is_requested),
         Source::Group(overrides) => describe_group(config, overrides, is_requested),
         Source::ClientMetrics(overrides) => describe_client_metrics(config, overrides, is_requested),
-        Source::Loggers => super::broker_loggers::describe(&config.loggers, is_requested),
+        Source::Loggers(loggers) => super::broker_loggers::describe(loggers, is_requested),
     }
 }
 
@@ -213,7 +213,7 @@ fn find(cx: &Context<'_>, resource_type: i8, name: &str) -> Result<Source, Rejec
         CLIENT_METRICS_RESOURCE => {
             Ok(Source::ClientMetrics(overrides(ConfigResource::ClientMetrics(name.to_string()))))
         }
-        BROKER_LOGGER_RESOURCE => check_broker_id(cx, name).map(|_| Source::Loggers),
+        BROKER_LOGGER_RESOURCE => check_broker_id(cx, name).map(|_| Source::Loggers(Arc::clone(cx.loggers))),
         other => Err(invalid_request(format!("Unsupported resource type: {other}"))),
     }
 }

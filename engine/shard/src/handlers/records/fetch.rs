@@ -205,7 +205,7 @@ pub(crate) fn handle(
 
     // Cap the size at the quota's burst limit: a larger response would always be throttled.
     let quota_bytes_max = cx.quotas.fetch_bytes_max(to.client).unwrap_or(usize::MAX);
-    let max_bytes = usize::try_from(request.max_bytes).unwrap_or(0).min(cx.config.fetch_bytes_max).min(quota_bytes_max);
+    let max_bytes = usize::try_from(request.max_bytes).unwrap_or(0).min(cx.config.fetch.bytes_max).min(quota_bytes_max);
     let selects_by_rack = cx.config.replication.is_rack_aware_selector && !request.rack_id.is_empty();
     let pending = DelayedFetch {
         id: request_cx.request.id,

@@ -171,7 +171,7 @@ pub(crate) fn handle(
 /// Returns the request's limits, reduced to those of the broker and of the client's quota.
 fn budget_of(cx: &mut Context<'_>, request_cx: &RequestContext<'_>, request: &ShareFetchRequest<'_>) -> Budget {
     let quota_bytes_max = cx.quotas.fetch_bytes_max(request_cx.to.client).unwrap_or(usize::MAX);
-    let bytes = usize::try_from(request.max_bytes).unwrap_or(0).min(cx.config.fetch_bytes_max).min(quota_bytes_max);
+    let bytes = usize::try_from(request.max_bytes).unwrap_or(0).min(cx.config.fetch.bytes_max).min(quota_bytes_max);
     Budget {
         records: if request.max_bytes == 0 { 0 } else { request.max_records.into() },
         bytes,

@@ -7,7 +7,7 @@ use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_base::config::{BrokerConfig, ScheduleConfig, Synonym, described_topic_keys};
+use corelog_base::config::{BrokerConfig, ScheduleConfig, Synonym, described_topic_keys, value_at};
 use corelog_metadata::controller::{CreatedTopic, NewAssignment, NewTopic, Rejection};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::create_topics::{
@@ -213,7 +213,7 @@ fn effective_configs<'a>(broker: &BrokerConfig, overrides: &BTreeMap<String, Str
 
 /// Returns the value of a broker synonym at `source`, converted to the topic config's unit.
 fn broker_value(broker: &BrokerConfig, source: i8, synonym: &Synonym) -> Option<String> {
-    let text = broker.value_at(source, synonym.name)?;
+    let text = value_at(broker, source, synonym.name)?;
     match text.parse::<i64>() {
         // -1 means "no limit" in every unit.
         Ok(number) if number > 0 => Some(number.saturating_mul(synonym.factor).to_string()),

@@ -5,7 +5,7 @@ use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_base::config::BrokerConfig;
+use corelog_base::config::{BrokerConfig, ControllerDefaults};
 use corelog_base::ids::random_topic_id;
 use corelog_base::internal_topics::{OFFSETS_TOPIC, SHARE_STATE_TOPIC};
 use corelog_metadata::MetadataImage;
@@ -134,11 +134,11 @@ impl TopicCreator {
         names: &[&str],
     ) -> Vec<(String, Result<ProposalId, Rejection>)> {
         let config = cx.config;
-        let is_set = |key| config.explicit(key).is_some();
+        let is_set = |key| config.values.explicit(key).is_some();
         let defaults = NewTopic {
-            num_partitions: if is_set("num.partitions") { config.num_partitions } else { -1 },
+            num_partitions: if is_set("num.partitions") { config.topics.num_partitions } else { -1 },
             replication_factor: if is_set("default.replication.factor") {
-                config.default_replication_factor
+                config.topics.replication_factor
             } else {
                 -1
             },
@@ -197,7 +197,7 @@ pub(super) fn validate(
 
 /// Returns the controller's defaults and the broker's limits for new topics.
 pub(super) fn topic_defaults(config: &BrokerConfig, image: &MetadataImage) -> TopicDefaults {
-    let defaults = config.controller_defaults(image);
+    let defaults = ControllerDefaults::new(config, image);
     TopicDefaults {
         num_partitions: defaults.num_partitions,
         replication_factor: defaults.replication_factor,

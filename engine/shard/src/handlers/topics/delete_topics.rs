@@ -6,6 +6,7 @@
 use alloc::string::ToString;
 use alloc::vec::Vec;
 
+use corelog_base::config::ControllerDefaults;
 use corelog_metadata::controller::{self, DeletionResult, TopicToDelete};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::delete_topics::{DeletableTopicResult, DeleteTopicsRequest, DeleteTopicsResponse};
@@ -43,7 +44,7 @@ pub(crate) fn handle(
 
     request_cx.check_entries(topics.len())?;
     // Kafka asks only the controller. A broker's own setting counts too, because deleting cannot be undone.
-    if !cx.config.delete_topics || !cx.config.controller_defaults(cx.metadata.image()).delete_topics {
+    if !cx.config.topics.allows_deletion || !ControllerDefaults::new(cx.config, cx.metadata.image()).delete_topics {
         return Ok(deletion_disabled(&request_cx.to, &topics));
     }
 

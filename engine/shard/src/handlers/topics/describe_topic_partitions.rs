@@ -41,7 +41,7 @@ pub(crate) fn handle(
         }
     }
 
-    let limit = request.response_partition_limit.min(cx.config.request_partitions_max).max(1);
+    let limit = request.response_partition_limit.min(cx.config.topics.described_partitions_max).max(1);
     let mut page = Page {
         begin: request.cursor,
         remaining: usize::try_from(limit).expect("limit is at least 1"),

@@ -92,7 +92,7 @@ pub(crate) fn handle(
         session: request_cx.session().clone(),
         selection,
         errors: BTreeMap::new(),
-        may_create: request.allow_auto_topic_creation && cx.config.auto_create_topics,
+        may_create: request.allow_auto_topic_creation && cx.config.topics.auto_create,
         with_topic_operations: request.include_topic_authorized_operations,
         with_cluster_operations: request.include_cluster_authorized_operations,
     };

@@ -3,6 +3,7 @@ use core::net::SocketAddr;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
+use corelog_base::config::SaslListener;
 use corelog_base::io::{Claims, Event, KerberosContext, Verification};
 use corelog_base::types::ListenerId;
 use corelog_wire::api::alter_user_scram_credentials::{
@@ -526,7 +527,7 @@ fn settings_that_cannot_be_honoured_stop_startup() {
         .sasl
         .set_jaas_file(&format!("KafkaServer {{ {PLAIN_USERS} }}; sasl_plaintext.KafkaServer {{ {own} }};"))
         .unwrap();
-    assert!(config.sasl_listeners().unwrap()[0].as_ref().unwrap().plain_users.contains_key("own"));
+    assert!(SaslListener::all(&config).unwrap()[0].as_ref().unwrap().plain_users.contains_key("own"));
 }
 
 #[test]

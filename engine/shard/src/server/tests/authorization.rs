@@ -272,6 +272,8 @@ fn log_levels_are_audited_and_cannot_silence_the_audit_log() {
     let root = log_in(&mut host, 1, "root");
     let node = format!("{}", host.config().node_id);
     take_audit_lines(&mut host);
+    let loggers = alloc::sync::Arc::new(corelog_base::config::Loggers::default());
+    host.shard_mut(0).set_loggers(loggers.clone());
     for (name, value, validate_only, is_applied) in [
         ("corelog.audit", Some("INFO"), false, true),
         ("corelog.audit", Some("WARN"), false, false),
@@ -286,7 +288,7 @@ fn log_levels_are_audited_and_cannot_silence_the_audit_log() {
         let expected = format!("action=set_log_level logger={name:?} level={}", value.unwrap_or("default"));
         let lines = take_audit_lines(&mut host);
         assert!(lines.len() == usize::from(is_applied) && lines.iter().all(|it| it.ends_with(&expected)), "{lines:?}");
-        assert_eq!(host.config().loggers.changed_level("audit"), Some(3));
+        assert_eq!(loggers.changed_level("audit"), Some(3));
     }
 }
 
@@ -312,7 +314,7 @@ fn audit_log_counts_denials_beyond_its_budget() {
 
 #[test]
 fn changes_outside_the_metadata_are_audited() {
-    let mut host = TestBroker::with(|config| config.data_dir = "/data".into());
+    let mut host = TestBroker::with(|config| config.log_dirs.data_dir = "/data".into());
     host.create_topic("t", 1, &[]);
     host.create_topic("__consumer_offsets", 1, &[]);
     let alice = log_in(&mut host, 1, "alice");

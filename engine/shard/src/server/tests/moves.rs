@@ -18,7 +18,7 @@ const WINDOW: usize = 4;
 
 /// Returns a broker with a topic "t" of one partition, a connection on the other shard, and the partition's owner.
 fn setup() -> (TestBroker, ConnectionId, ShardId) {
-    let mut host = TestBroker::with_shards(2, |config| config.connection_move_requests = WINDOW as u64);
+    let mut host = TestBroker::with_shards(2, |config| config.network.move_requests = WINDOW as u64);
     let topic = host.create_topic("t", 1, &[]);
     let owner = host.shard().topology().initial_owner(topic, 0);
     let id = host.open(on_shard(1 - owner.0, 7));

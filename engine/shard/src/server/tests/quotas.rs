@@ -110,7 +110,7 @@ fn acks_0_producer_is_throttled() {
 #[test]
 fn throttled_connection_is_closed_when_idle() {
     let idle_ms = 10_000;
-    let mut host = TestBroker::with(|config| config.connections_idle_ms_max = Some(idle_ms));
+    let mut host = TestBroker::with(|config| config.network.idle_ms_max = Some(idle_ms));
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
     set_quota(&mut host, false, PRODUCER_BYTE_RATE, 1.0);

@@ -2,7 +2,7 @@
 
 use super::*;
 
-pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
+pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = keys! {
     "alter.config.policy.class.name", Class => None,
         "Policy class that validates config changes.";
     "alter.log.dirs.replication.quota.window.num", Int(1, I32_MAX) => Some("11"),
@@ -15,7 +15,7 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Callback class that resolves client quotas.";
     "controller.quorum.append.linger.ms", Int(0, I32_MAX) => Some("25"),
         "Write batching delay of the leader of the quorum.";
-    "controller.quorum.auto.join.enable", Kind::Boolean => Some("false"),
+    "controller.quorum.auto.join.enable", Boolean => Some("false"),
         "Whether a controller joins the quorum automatically.";
     "controller.quorum.election.backoff.max.ms", Int(0, I32_MAX) => Some("1000"),
         "Maximum backoff between elections.";
@@ -33,7 +33,7 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Requests between purges of the DeleteRecords purgatory.";
     "fetch.purgatory.purge.interval.requests", Int(I32_MIN, I32_MAX) => Some("1000"),
         "Requests between purges of the Fetch purgatory.";
-    "follower.fetch.last.tiered.offset.enable", Kind::Boolean => Some("false"),
+    "follower.fetch.last.tiered.offset.enable", Boolean => Some("false"),
         "Whether a new follower starts after the last tiered offset.";
     "initial.broker.registration.timeout.ms", Int(I32_MIN, I32_MAX) => Some("60000"),
         "How long a broker tries to register before it gives up.";

@@ -2,7 +2,7 @@
 
 use super::*;
 
-pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
+pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = keys! {
     "add.partitions.to.txn.retry.backoff.max.ms", Int(0, I32_MAX) => Some("100"),
         "Maximum time for broker-side retries of AddPartitionsToTxn.";
     "add.partitions.to.txn.retry.backoff.ms", Int(1, I32_MAX) => Some("20"),
@@ -33,10 +33,10 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Requests between purges of the ShareFetch purgatory.";
     "transaction.abort.timed.out.transaction.cleanup.interval.ms", Int(1, I32_MAX) => Some("10000"),
         "Interval between checks for timed-out transactions. Corelog aborts each at its timeout.";
-    "transaction.partition.verification.enable", Kind::Boolean => Some("true"),
+    "transaction.partition.verification.enable", Boolean => Some("true"),
         "Whether a partition's membership in a transaction is verified before appending. Corelog always verifies it.";
     "transaction.remove.expired.transaction.cleanup.interval.ms", Int(1, I32_MAX) => Some("3600000"),
         "Interval between checks for expired transactional ids. Corelog removes each when it expires.";
-    "transaction.two.phase.commit.enable", Kind::Boolean => Some("false"),
+    "transaction.two.phase.commit.enable", Boolean => Some("false"),
         "Whether transactions may join an external two-phase commit.";
 };

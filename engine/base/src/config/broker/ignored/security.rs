@@ -2,7 +2,7 @@
 
 use super::*;
 
-pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
+pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = keys! {
     "early.start.listeners", List(&[]) => None,
         "Listeners that serve before the authorizer is ready.";
     "sasl.client.callback.handler.class", Class => None,
@@ -49,7 +49,7 @@ pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
         "Lifetime of the OAuth assertion.";
     "sasl.oauthbearer.assertion.claim.iss", Text => None,
         "Issuer claim of the OAuth assertion.";
-    "sasl.oauthbearer.assertion.claim.jti.include", Kind::Boolean => Some("false"),
+    "sasl.oauthbearer.assertion.claim.jti.include", Boolean => Some("false"),
         "Whether the OAuth assertion includes a unique JWT id.";
     "sasl.oauthbearer.assertion.claim.nbf.seconds", Int(0, 3600) => Some("60"),
         "Backdating of the OAuth assertion's not-before claim.";

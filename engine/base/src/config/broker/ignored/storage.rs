@@ -2,14 +2,14 @@
 
 use super::*;
 
-pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = ignored! {
+pub(super) const KEYS: &[ConfigKey<BrokerConfig>] = keys! {
     "log.dir.failure.timeout.ms", Long(1, i64::MAX) => Some("30000"),
         "How long a broker tries to report a failed directory before it stops.";
     "log.flush.offset.checkpoint.interval.ms", Int(0, I32_MAX) => Some("60000"),
         "Interval between recovery point checkpoints.";
     "log.flush.start.offset.checkpoint.interval.ms", Int(0, I32_MAX) => Some("60000"),
         "Interval between log start offset checkpoints.";
-    "log.preallocate", Kind::Boolean => Some("false"),
+    "log.preallocate", Boolean => Some("false"),
         "Default of `preallocate`.";
     "remote.log.index.file.cache.total.size.bytes", Long(1, i64::MAX) => Some("1073741824"),
         "Size of the local cache of remote indexes.";

@@ -16,7 +16,7 @@ const NEWEST: i16 = 5;
 const DIRECTORY: &str = "/data/corelog";
 
 fn host() -> TestBroker {
-    TestBroker::with(|config| config.data_dir = DIRECTORY.to_string())
+    TestBroker::with(|config| config.log_dirs.data_dir = DIRECTORY.to_string())
 }
 
 /// `(topic, partition, size)` per replica, then the volume's total and usable bytes.

@@ -7,7 +7,7 @@ use alloc::boxed::Box;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
-use corelog_base::config::is_tls_store_key;
+use corelog_base::config::{TlsSettings, is_tls_store_key};
 use corelog_base::io::{Action, TlsCheckId, TlsUpdate};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_configs::BROKER_RESOURCE;
@@ -43,12 +43,12 @@ pub(super) fn start(
     let is_local = |it: &&Resource<'_>| it.kind == BROKER_RESOURCE && it.name.parse() == Ok(cx.config.node_id);
     let resource = resources.iter().find(is_local)?;
     let change = resource.change.as_ref().ok()?;
-    let before = cx.config.tls_listeners();
+    let before = TlsSettings::all(cx.config);
     if before.is_empty() {
         return None;
     }
 
-    let listeners = preview(cx, change)?.tls_listeners();
+    let listeners = TlsSettings::all(&preview(cx, change)?);
     // Setting a store to its current path reloads it.
     if listeners == before && !changed_keys(change).into_iter().any(is_tls_store_key) {
         return None;

@@ -238,7 +238,7 @@ fn concurrent_broker_changes_all_apply() {
     for (id, name) in ids.into_iter().zip(["", &node, &node]) {
         assert_eq!(results(&mut host, id, 1), [(name.to_string(), ErrorCode::NONE)]);
     }
-    let connections = host.config().connections.clone();
+    let connections = host.config().network.connections.clone();
     assert_eq!(connections, host.bounds, "limits were passed to the host");
     assert_eq!((connections.per_ip_max, connections.per_ip_overrides), (0, vec![("127.0.0.1".to_string(), 5)]));
     assert_eq!(host.image().per_broker_configs().len(), 2);

@@ -307,7 +307,7 @@ fn only_first_batch_exceeds_limits() {
     assert_eq!(two(&mut fetcher, 0, 0, 0), (1, 0));
     assert_eq!(two(&mut fetcher, large, large, 4 * size), (3, 1));
     assert_eq!(two(&mut fetcher, large, large, 4 * size - 1), (3, 0));
-    fetcher.host.config().fetch_bytes_max = size;
+    fetcher.host.config().fetch.bytes_max = size;
     assert_eq!(two(&mut fetcher, large, large, large), (1, 0), "the broker's own limit");
     fetcher.max_bytes = -5;
     assert_eq!(fetcher.fetch_one(PartitionRequest { max_bytes: -5, ..Default::default() }).batches.len(), 1);
@@ -675,7 +675,7 @@ fn session_picks_up_created_topic() {
 
 #[test]
 fn sessions_are_bounded_by_slots() {
-    let mut fetcher = Fetcher::with_host(TestBroker::with(|config| config.fetch_sessions_max = 1));
+    let mut fetcher = Fetcher::with_host(TestBroker::with(|config| config.fetch.sessions_max = 1));
     fetcher.session = (0, 0);
     fetcher.send(&[PartitionRequest::default()]);
     assert_ne!(fetcher.response().1, 0);

@@ -152,7 +152,7 @@ fn unknown_topics_without_creation() {
     let mut host = TestBroker::new();
     let id = host.open(1);
     for (host_creates, client_creates) in [(true, false), (false, true)] {
-        host.config().auto_create_topics = host_creates;
+        host.config().topics.auto_create = host_creates;
         send(&mut host, id, 9, Some(&named(&["new", "not/valid", "", "."])), client_creates);
         let expected = [
             unknown("new", ErrorCode::UNKNOWN_TOPIC_OR_PARTITION),
@@ -167,7 +167,7 @@ fn unknown_topics_without_creation() {
 
 #[test]
 fn response_waits_for_auto_creation() {
-    let mut host = TestBroker::with(|config| config.num_partitions = 3);
+    let mut host = TestBroker::with(|config| config.topics.num_partitions = 3);
     let there = host.create_topic("there", 1, &[]);
     let first = host.open(1);
     let second = host.open(2);
@@ -212,10 +212,10 @@ fn reports_auto_creation_errors() {
     send(&mut host, id, 9, Some(&named(&["t"])), true);
     assert_eq!(read_topics(&mut host, id, 9), [unknown("t", ErrorCode::LEADER_NOT_AVAILABLE)]);
     host.apply_metadata();
-    host.config().default_replication_factor = 2;
+    host.config().topics.replication_factor = 2;
     send(&mut host, id, 9, Some(&named(&["t"])), true);
     assert_eq!(read_topics(&mut host, id, 9), [unknown("t", ErrorCode::INVALID_REPLICATION_FACTOR)]);
-    host.config().default_replication_factor = 1;
+    host.config().topics.replication_factor = 1;
     send(&mut host, id, 9, Some(&named(&["t", "a.b"])), true);
     host.apply_metadata();
     read_topics(&mut host, id, 9);
