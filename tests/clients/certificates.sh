@@ -30,9 +30,3 @@ certificate() {
     sign "$1" "${@:3}"
     cat "$pki/$1.key" "$pki/$1.crt" >"$pki/$1.pem"
 }
-
-# client_properties [NAME]: prints the properties of a client that trusts ca.crt and presents NAME.pem.
-client_properties() {
-    printf '%s\n' security.protocol=SSL ssl.truststore.type=PEM "ssl.truststore.location=$pki/ca.crt"
-    [ $# -eq 0 ] || printf '%s\n' ssl.keystore.type=PEM "ssl.keystore.location=$pki/$1.pem"
-}

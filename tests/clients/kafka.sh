@@ -6,14 +6,13 @@
 #
 # usage: kafka.sh PORT DIR [ADVERTISED_PORT]     (the controller uses PORT + 1)
 # KAFKA_PROPERTIES names a file of further properties, which take precedence.
-# KAFKA_JARS names a directory with the jars of another version.
 set -euo pipefail
 cd "$(dirname "$0")"
 . ./dependencies.sh
 port=$1 dir=$2 advertised=${3:-$1}
 mkdir -p "$dir"
 # Debian's Maven 3.8.7 prints ANSI resets without a newline even in batch mode. Keep them off the ready line.
-if [ -n "${KAFKA_JARS-}" ]; then jars=$KAFKA_JARS; else install_jars; fi
+install_jars
 echo
 
 cat >"$dir/server.properties" <<END

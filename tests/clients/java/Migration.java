@@ -20,7 +20,7 @@ import org.apache.kafka.common.resource.*;
 import org.apache.kafka.common.serialization.*;
 
 /**
- * The applications of ../migration.sh, for Kafka 3.9 and later. Usage: Migration SOURCE TARGET.
+ * The applications of ../suites/migration.rs, for Kafka 3.9 and later. Usage: Migration SOURCE TARGET.
  *
  * <p>Each input line names a method to run. Its result, or its exception, is printed as one line.
  */

@@ -1,19 +1,16 @@
 """Takes a Kafka cluster to Corelog and back, while the same clients keep running. streams/Adoption.java has those in Java."""
 
 import argparse
-import os
 import signal
 import subprocess
 import threading
 import time
 from collections import Counter
-from pathlib import Path
 
 from confluent_kafka import Consumer, ElectionType, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
-from processes import CACHE, JAVA, Failure, Process, free_port, run_scenario, wait_until
+from processes import CACHE, CORELOG, JAVA, Failure, Process, corelog_start, free_port, run_scenario, wait_until
 
-CORELOG = Path(os.environ["CORELOG_BIN"]).resolve()
 BROKERS = [1, 2, 3]
 LOGIN = "org.apache.kafka.common.security.plain.PlainLoginModule required username=admin password=admin-secret user_admin=admin-secret;"
 STARTED = time.monotonic()
@@ -103,7 +100,7 @@ corelog.journal.file.bytes=8388608
         self.start_everywhere("kafka", lambda node: [*self.kafka, "kafka.Kafka", self.config(node)])
 
     def corelog(self, node, *arguments):
-        return [CORELOG, "start", "--config", self.config(node), "--cores", "1", "--memory", "256M", "--metrics", "off", *arguments]
+        return corelog_start(self.config(node), *arguments)
 
     def signal(self, nodes, number):
         for node in nodes:

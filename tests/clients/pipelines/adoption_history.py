@@ -6,10 +6,10 @@ import socket
 import subprocess
 from pathlib import Path
 
-from adoption import CORELOG, check, passed, refusal
+from adoption import check, passed, refusal
 from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
-from processes import CACHE, JAVA, Failure, Process, free_port, run_scenario, wait_until
+from processes import CACHE, CORELOG, JAVA, Failure, Process, corelog_start, free_port, run_scenario, wait_until
 
 CODECS = ["none", "gzip", "snappy", "lz4"]
 TIMESTAMP = 1_500_000_000_000
@@ -88,7 +88,7 @@ corelog.journal.file.bytes=8388608
             self.start(name, [*java(jars), "kafka.Kafka", self.config(name)])
 
     def corelog(self, name, *arguments):
-        return [CORELOG, "start", "--config", self.config(name), "--cores", "1", "--memory", "256M", "--metrics", "off", *arguments]
+        return corelog_start(self.config(name), *arguments)
 
     def stop(self, *names):
         for name in names:

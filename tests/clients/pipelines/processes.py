@@ -13,6 +13,7 @@ from pathlib import Path
 from confluent_kafka import KafkaException
 
 CACHE = Path(os.environ["CLIENTS_CACHE"])
+CORELOG = Path(os.environ["CORELOG_BIN"]).resolve()
 JAVA = ["java", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData"]
 # With Kafka's jars and the classes of ../java. Needs `install_java` of ../dependencies.sh.
 KAFKA_JAVA = ["java", f"@{CACHE}/java/options"]
@@ -64,6 +65,11 @@ class Process:
             child.wait()
 
 
+def corelog_start(config, *arguments):
+    """Returns the command that starts a small node from a properties file."""
+    return [CORELOG, "start", "--config", config, "--cores", "1", "--memory", "256M", "--metrics", "off", *arguments]
+
+
 def start_cluster(system, directory, settings="", arguments=([], [], [])):
     """Starts three nodes of `system`, corelog or kafka, with further `settings` lines and a list of `arguments` for each.
 
@@ -94,9 +100,7 @@ group.initial.rebalance.delay.ms=500
             subprocess.run([*java, "kafka.tools.StorageTool", "format", *options], check=True, capture_output=True)
             command = [*java, "kafka.Kafka", config]
         else:
-            command = [Path(os.environ["CORELOG_BIN"]).resolve(), "start", "--config", config, "--cores", "1", "--memory", "256M"]
-            command += ["--metrics", "off", "--log", "info,glommio=error"]
-            command += ["--set", "corelog.journal.file.bytes=8388608"]
+            command = corelog_start(config, "--log", "info,glommio=error", "--set", "corelog.journal.file.bytes=8388608")
         nodes.append(Process(directory, f"node-{node}", command + arguments[node - 1]))
         nodes[-1].start()
     return nodes, ",".join(clients)

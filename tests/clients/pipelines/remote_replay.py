@@ -3,7 +3,6 @@
 import argparse
 import asyncio
 import json
-import os
 import subprocess
 import time
 import urllib.request
@@ -11,10 +10,9 @@ from pathlib import Path
 
 from aiokafka import AIOKafkaConsumer, TopicPartition
 from confluent_kafka import Producer
-from processes import Failure, Process, free_port, run_scenario, wait_until
+from processes import CORELOG, Failure, Process, free_port, run_scenario, wait_until
 from s3 import BUCKET, Proxy, SeaweedFs
 
-CORELOG = Path(os.environ["CORELOG_BIN"]).resolve()
 TOPIC, RECORD_BYTES = "replay", 10_000
 
 parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.ArgumentDefaultsHelpFormatter)

@@ -8,13 +8,11 @@ import os
 import shutil
 import subprocess
 from collections import Counter
-from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
-from processes import CACHE, JAVA, Failure, Process, free_port, run_scenario, start_cluster, wait_until
+from processes import CACHE, CORELOG, JAVA, Failure, Process, free_port, run_scenario, start_cluster, wait_until
 from s3 import BUCKET, SECRET, Proxy, SeaweedFs
 
-CORELOG = Path(os.environ["CORELOG_BIN"]).resolve()
 KAFKA_TOOL = [*JAVA, "-Xmx256m", "-cp", f"{CACHE}/jars/*"]
 URL = f"s3://{BUCKET}/cluster"
 TOPIC, PARTITIONS, RECORDS_PER_STEP = "events", 3, 1500

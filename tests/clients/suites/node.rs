@@ -9,7 +9,7 @@ use crate::output::{eventually, regex};
 use crate::suite::{Process, Suite};
 
 /// The settings that a single Kafka node needs, and Corelog does not.
-const KAFKA_DEFAULTS: &str = "process.roles=broker,controller
+pub(crate) const KAFKA_DEFAULTS: &str = "process.roles=broker,controller
 node.id=1
 offsets.topic.replication.factor=1
 transaction.state.log.replication.factor=1
@@ -56,17 +56,19 @@ impl Node {
 
     /// Starts a node from a file. `options` apply to Corelog, and `format_options` to `kafka-storage format`.
     pub(crate) fn spawn(suite: &Suite, file: &str, options: Options, format_options: &str) -> Self {
-        let properties = suite.read(file);
-        let find = |pattern| regex(pattern).captures(&properties).expect("a required property")[1].to_owned();
-        if !is_kafka() {
-            let options = configured(suite, file, options).set("log.dirs", &find("^log.dirs=(.*)"));
-            return Self::Corelog(Box::new(options.spawn(ANY_PORT)));
+        if is_kafka() {
+            return Self::kafka(suite, file, format_options);
         }
+        let options = configured(suite, file, options).set("log.dirs", &property(suite, file, "^log.dirs=(.*)"));
+        Self::Corelog(Box::new(options.spawn(ANY_PORT)))
+    }
 
+    /// Formats and starts a node of Apache Kafka.
+    pub(crate) fn kafka(suite: &Suite, file: &str, format_options: &str) -> Self {
         let format = "java @$java_options kafka.tools.StorageTool format -t AAAAAAAAAAAAAAAAAAAAAA";
         suite.run(format!("{format} -c {file} {format_options}")).succeeds();
         let process = suite.spawn(format!("{START_KAFKA} {file}"));
-        Self::Kafka { process, file: file.to_owned(), address: find("^listeners=.*?//(.*?),") }
+        Self::Kafka { process, file: file.to_owned(), address: property(suite, file, "^listeners=.*?//(.*?),") }
     }
 
     pub(crate) fn wait_ready(&mut self) {
@@ -106,6 +108,10 @@ impl Node {
             eventually(true, || regex(pattern).is_match(&self.log()));
         }
     }
+}
+
+fn property(suite: &Suite, file: &str, pattern: &str) -> String {
+    regex(pattern).captures(&suite.read(file)).expect("a required property")[1].to_owned()
 }
 
 /// Adds a properties file and the suite's environment to `options`.

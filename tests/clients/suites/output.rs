@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use corelog_harness::WAIT_MAX;
 use regex::Regex;
+use serde_json::{Deserializer, Value};
 
 /// The result of a command.
 #[derive(Debug)]
@@ -33,6 +34,33 @@ impl Output {
     #[track_caller]
     pub(crate) fn shows(&self, pattern: &str) {
         assert!(regex(pattern).is_match(&self.plain()), "no match of {pattern} in {self:#?}");
+    }
+
+    /// Asserts success, and that [`Self::plain`] matches.
+    #[track_caller]
+    pub(crate) fn succeeds_with(&self, pattern: &str) {
+        self.succeeds();
+        self.shows(pattern);
+    }
+
+    /// Asserts success, and that [`Self::plain`] does not match.
+    #[track_caller]
+    pub(crate) fn omits(&self, pattern: &str) {
+        assert!(self.is_success && self.find(pattern).is_empty(), "expected no {pattern}: {self:#?}");
+    }
+
+    /// Asserts success with exactly these lines in [`Self::plain`], in any order and apart from empty ones.
+    #[track_caller]
+    pub(crate) fn prints_table(&self, head: &str, rows: &str) {
+        self.succeeds();
+        assert_eq!(self.find("(.+)"), sorted(head.lines().chain(rows.lines())));
+    }
+
+    /// Returns the JSON objects in the lines that start with one.
+    pub(crate) fn json(&self) -> Vec<Value> {
+        let lines = self.stdout.lines().filter(|line| line.starts_with('{'));
+        let objects = lines.flat_map(|line| Deserializer::from_str(line).into_iter());
+        objects.map(|object| object.expect("valid JSON")).collect()
     }
 
     /// Asserts failure with a matching message.
@@ -65,6 +93,11 @@ impl Output {
 /// Compiles a pattern whose `^` and `$` match at each line.
 pub(crate) fn regex(pattern: &str) -> Regex {
     Regex::new(&format!("(?m){pattern}")).expect("a valid pattern")
+}
+
+/// Returns a line for each item.
+pub(crate) fn lines(items: impl Iterator<Item = impl ToString>) -> String {
+    items.map(|item| item.to_string() + "\n").collect()
 }
 
 pub(crate) fn sorted<T: Ord>(items: impl IntoIterator<Item = T>) -> Vec<T> {

@@ -11,12 +11,12 @@ use std::time::UNIX_EPOCH;
 
 use corelog_harness::broker::{binary, new_work_dir};
 use corelog_harness::port::ReservedPort;
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
 use regex::{Captures, Regex};
 use tempfile::{NamedTempFile, TempDir};
 
-use crate::output::{Output, regex};
+use crate::output::{Output, eventually, regex};
 
 /// Kafka's console producer. Its default request timeout of 1.5 s is shorter than a slow fsync.
 pub(crate) const CONSOLE_PRODUCER: &str = "ConsoleProducer --request-timeout-ms 30000";
@@ -126,6 +126,11 @@ impl Suite {
         self.start(command, "20m", false)
     }
 
+    /// Like [`Self::spawn`], for [`Process::ask`].
+    pub(crate) fn spawn_piped(&self, command: impl Display) -> Process {
+        self.start(command, "20m", true)
+    }
+
     fn start(&self, script: impl Display, timeout: &str, is_piped: bool) -> Process {
         println!("$ {script}");
         let [stdout, stderr] = [(); 2].map(|()| NamedTempFile::new_in(&self.dir).expect("create a file"));
@@ -148,19 +153,29 @@ impl Suite {
     /// Runs a class of `org.apache.kafka.tools` in the shared JVM. A final ` <FILE` is its input.
     pub(crate) fn tool(&self, command: impl Display) -> Output {
         let mut tools = self.tools.borrow_mut();
-        let jvm = tools.get_or_insert_with(|| self.start("exec java @$java_options Tools", "20m", true));
+        let jvm = tools.get_or_insert_with(|| self.spawn_piped("exec java @$java_options Tools"));
 
         println!("$ {command}");
         let command = command.to_string();
         let (command, input) = command.split_once(" <").unwrap_or((&command, "/dev/null"));
         let call = format!("tool.out tool.err {input} 120 org.apache.kafka.tools.{command}");
         let call = self.expand(call.split_whitespace().collect::<Vec<_>>().join("\x1f"));
-        writeln!(jvm.child.stdin.as_mut().expect("piped"), "{call}").expect("write to the JVM");
+        Output { is_success: jvm.ask(&call) == "0", stdout: self.read("tool.out"), stderr: self.read("tool.err") }
+    }
 
-        let mut status = String::new();
-        BufReader::new(jvm.child.stdout.as_mut().expect("piped")).read_line(&mut status).expect("read from the JVM");
-        assert!(!status.is_empty(), "the JVM has exited");
-        Output { is_success: status == "0\n", stdout: self.read("tool.out"), stderr: self.read("tool.err") }
+    /// Returns a function that runs a [tool](Self::tool) against `$broker` with further options, and removes `-$run` from
+    /// the names in its output.
+    pub(crate) fn broker_tool(&self, command: &str) -> impl Fn(&str) -> Output {
+        move |options| {
+            let mut output = self.tool(format!("{command} --bootstrap-server $broker {options}"));
+            output.stdout = output.stdout.replace(&self.expand("-$run"), "");
+            output
+        }
+    }
+
+    /// Runs a tool against `$broker` in a new JVM, for those that finish their work when the JVM shuts down.
+    pub(crate) fn standalone_tool(&self, command: &str) -> Output {
+        self.run(format!("java @$java_options org.apache.kafka.tools.{command} --bootstrap-server $broker"))
     }
 }
 
@@ -178,6 +193,24 @@ impl Process {
 
     pub(crate) fn stderr(&self) -> String {
         read(self.stderr.path())
+    }
+
+    /// Writes a line to a piped command, and returns the line with which it responds.
+    pub(crate) fn ask(&mut self, line: &str) -> String {
+        writeln!(self.child.stdin.as_mut().expect("piped"), "{line}").expect("write to the command");
+        let response = BufReader::new(self.child.stdout.as_mut().expect("piped")).lines().next();
+        response.expect("the command has exited").expect("read from the command")
+    }
+
+    #[track_caller]
+    pub(crate) fn wait_for_line(&self, pattern: &str) {
+        eventually(Ok(()), || if regex(pattern).is_match(&self.stdout()) { Ok(()) } else { Err(self.stdout()) });
+    }
+
+    /// Sends SIGKILL to the process group that `timeout` has created.
+    pub(crate) fn kill(&mut self) {
+        killpg(Pid::from_raw(self.child.id().cast_signed()), Signal::SIGKILL).expect("the command is running");
+        self.child.wait().expect("wait for the command");
     }
 
     pub(crate) fn wait(&mut self) -> Output {

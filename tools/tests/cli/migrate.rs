@@ -1,4 +1,4 @@
-//! `corelog migrate` between Corelog clusters. `tests/clients/migration.sh` migrates from Apache Kafka.
+//! `corelog migrate` between Corelog clusters. `tests/clients/suites/migration.rs` migrates from Apache Kafka.
 
 use std::io::{BufRead, BufReader};
 use std::sync::atomic::{AtomicU32, Ordering};

@@ -64,12 +64,6 @@ mod pipelines {
 
     #[test]
     #[ignore = "full tier"]
-    fn migration() {
-        super::run("tests/clients/migration.sh");
-    }
-
-    #[test]
-    #[ignore = "full tier"]
     fn adoption() {
         super::run("tests/clients/adoption.sh");
     }

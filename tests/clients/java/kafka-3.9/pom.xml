@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Pins the older broker and client from which ../../migration.sh migrates. -->
+<!-- Pins the older broker and client from which ../../suites/migration.rs migrates. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>corelog</groupId>

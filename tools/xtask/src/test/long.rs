@@ -27,7 +27,6 @@ const COMMANDS: &[(&str, &str)] = &[
     ("engines", "tests/clients/consumer_protocol.sh"),
     ("engines", "tests/clients/schemas.sh"),
     ("engines", "tests/clients/tiering.sh"),
-    ("engines", "tests/clients/migration.sh 3.9"),
     ("engines", "tests/clients/adoption.sh --kafka 3.9 --separate-controller"),
     ("engines", "tests/clients/adoption.sh --kafka 4.1 --clean-stop"),
     ("crash", "cargo run --locked -p corelog-tests --bin crash -- --cycles 1000"),

@@ -105,10 +105,11 @@ impl Plan {
         for stage in &self.stages {
             match stage.as_str() {
                 "tests" => sets.push("not (binary(clients) | binary(checks))".to_owned()),
-                "clients" => sets.push("binary(clients)".to_owned()),
-                "pipelines" | "upstream" | "lints" | "counts" => {
-                    sets.push(format!("binary(checks) & test(/^{stage}::/)"))
+                "clients" => sets.push("(binary(clients) - test(/^migration::/))".to_owned()),
+                "pipelines" => {
+                    sets.push("(binary(/^(checks|clients)$/) & test(/^(pipelines|migration)::/))".to_owned())
                 }
+                "upstream" | "lints" | "counts" => sets.push(format!("binary(checks) & test(/^{stage}::/)")),
                 _ => {}
             }
         }
