@@ -299,9 +299,9 @@ pub fn machine_memory() -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
-    use corelog_base::config::{InitialCredential, SaslListener, TlsSettings};
-
     use std::io::Write;
+
+    use corelog_base::config::{InitialCredential, SaslListener, TlsSettings};
 
     use super::*;
 

@@ -49,10 +49,10 @@ pub struct InitialCredential {
 impl InitialCredential {
     /// Returns the credentials of `corelog.sasl.initial.user`, followed by those of `corelog.sasl.initial.users`.
     #[must_use]
-    pub fn all(config: &BrokerConfig) -> Vec<InitialCredential> {
+    pub fn all(config: &BrokerConfig) -> Vec<Self> {
         let mut credentials = Vec::new();
         if !config.sasl.initial_user.is_empty() {
-            credentials.extend(ScramHash::ALL.map(|hash| InitialCredential {
+            credentials.extend(ScramHash::ALL.map(|hash| Self {
                 user: config.sasl.initial_user.clone(),
                 hash,
                 iterations: *ITERATIONS.start(),

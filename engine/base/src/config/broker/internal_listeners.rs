@@ -60,7 +60,7 @@ impl InternalListeners {
         controller: &str,
         has_secret: bool,
         suits_peer_listener: bool,
-    ) -> Result<InternalListeners, ConfigError> {
+    ) -> Result<Self, ConfigError> {
         let mut serves_controller_clients = config.values.has_role("controller");
         if serves_controller_clients
             && config.listeners.uses(controller, SecurityProtocol::is_sasl)
@@ -74,7 +74,7 @@ impl InternalListeners {
         }
 
         let has_key = TlsSettings::peer_listener(config).is_none_or(|name| config.values.has_static_key(&name));
-        Ok(InternalListeners {
+        Ok(Self {
             controller: controller.into(),
             inter_broker: if config.values.has_role("broker") { Some(config.values.inter_broker_name()) } else { None },
             serves_controller_clients,
@@ -89,7 +89,7 @@ impl NodeLogin {
     ///
     /// # Errors
     /// Fails if the mechanism is not supported, or has no login module. [`BrokerConfig::derive_cluster`] reports the same.
-    pub fn for_listener(config: &BrokerConfig, name: &str) -> Result<Option<NodeLogin>, ConfigError> {
+    pub fn for_listener(config: &BrokerConfig, name: &str) -> Result<Option<Self>, ConfigError> {
         let has_secret = config.cluster.as_ref().is_some_and(|cluster| cluster.secret.is_some());
         if has_secret || !config.listeners.uses(name, SecurityProtocol::is_sasl) {
             return Ok(None);
@@ -118,7 +118,7 @@ impl NodeLogin {
                 properties.insert(key.into(), value.to_string());
             }
         }
-        Ok(Some(NodeLogin { mechanism, options: module.options, properties }))
+        Ok(Some(Self { mechanism, options: module.options, properties }))
     }
 }
 

@@ -34,8 +34,8 @@ pub struct ControllerDefaults {
 impl ControllerDefaults {
     /// Returns the active controller's settings for topics.
     #[must_use]
-    pub fn new(config: &BrokerConfig, image: &MetadataImage) -> ControllerDefaults {
-        let own = ControllerDefaults {
+    pub fn new(config: &BrokerConfig, image: &MetadataImage) -> Self {
+        let own = Self {
             num_partitions: config.topics.num_partitions,
             replication_factor: config.topics.replication_factor,
             delete_topics: config.topics.allows_deletion,
@@ -45,7 +45,7 @@ impl ControllerDefaults {
         }
 
         let facts = image.facts();
-        ControllerDefaults {
+        Self {
             num_partitions: facts.num_partitions.unwrap_or_else(|| default(NUM_PARTITIONS)).max(1),
             replication_factor: facts.default_replication_factor.unwrap_or_else(|| default(REPLICATION_FACTOR)).max(1),
             delete_topics: facts.delete_topics.unwrap_or_else(|| default(DELETE_TOPICS)),

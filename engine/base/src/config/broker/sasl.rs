@@ -142,7 +142,7 @@ impl SaslListener {
     ///
     /// # Errors
     /// Fails if a setting cannot be honoured. [`BrokerConfig::validate`] reports the same.
-    pub fn all(config: &BrokerConfig) -> Result<Vec<Option<SaslListener>>, ConfigError> {
+    pub fn all(config: &BrokerConfig) -> Result<Vec<Option<Self>>, ConfigError> {
         if config.sasl.initial_user.is_empty() != config.sasl.initial_password.expose().is_empty() {
             return Err(ConfigError::new(INITIAL_USER, format!("must be set together with {INITIAL_PASSWORD}")));
         }
@@ -150,26 +150,21 @@ impl SaslListener {
         let mut settings = Vec::new();
         for (id, listener) in (0..=u8::MAX).zip(config.listeners.iter()) {
             let is_sasl = config.listeners.protocol(ListenerId(id)).is_sasl();
-            settings.push(if is_sasl { Some(SaslListener::new(config, &listener.name)?) } else { None });
+            settings.push(if is_sasl { Some(Self::new(config, &listener.name)?) } else { None });
         }
         if let Some(id) = config.controller_listener() {
             let name = &config.listeners.get(id).name;
             let is_sasl = config.listeners.uses(name, super::SecurityProtocol::is_sasl);
-            settings.push(if is_sasl { Some(SaslListener::new(config, name)?) } else { None });
+            settings.push(if is_sasl { Some(Self::new(config, name)?) } else { None });
         }
         Ok(settings)
     }
 
-    pub(super) fn new(config: &BrokerConfig, listener: &str) -> Result<SaslListener, ConfigError> {
+    pub(super) fn new(config: &BrokerConfig, listener: &str) -> Result<Self, ConfigError> {
         let value = |key| config.values.listener_value(listener, key).expect("the key has a default");
         let frame_bytes_max = value("sasl.server.max.receive.size").size();
-        let mut sasl = SaslListener {
-            mechanisms: Vec::new(),
-            frame_bytes_max,
-            plain_users: BTreeMap::new(),
-            oauth: None,
-            kerberos: None,
-        };
+        let mut sasl =
+            Self { mechanisms: Vec::new(), frame_bytes_max, plain_users: BTreeMap::new(), oauth: None, kerberos: None };
 
         let unusable = |problem: &str| {
             let supported = Mechanism::ALL.map(Mechanism::name).join(", ");

@@ -154,7 +154,9 @@ pub(super) const SOCKET_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
         "Memory for large requests that are received or in progress. At most an eighth of the memory budget.", LookedUp;
     "socket.listen.backlog.size", Int(1, I32_MAX) => Some("50"),
         "Listen backlog of the client listeners. With the default, it is the kernel's maximum.",
-        |config, value| config.network.socket_options.backlog = Some(value.int()).filter(|length| *length != BACKLOG_DEFAULT);
+        |config, value| {
+            config.network.socket_options.backlog = Some(value.int()).filter(|length| *length != BACKLOG_DEFAULT);
+        };
     "socket.receive.buffer.bytes", Int(I32_MIN, I32_MAX) => Some("102400"),
         "SO_RCVBUF of client connections. With the default or -1, the kernel tunes the size.",
         |config, value| config.network.socket_options.receive_buffer_bytes = buffer_bytes(value);

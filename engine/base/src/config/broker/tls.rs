@@ -54,10 +54,10 @@ pub(in crate::config) fn is_reloadable(key: &str) -> bool {
 impl TlsSettings {
     /// Returns the settings of every listener that uses TLS. Dynamic updates change only their values.
     #[must_use]
-    pub fn all(config: &BrokerConfig) -> Vec<TlsSettings> {
+    pub fn all(config: &BrokerConfig) -> Vec<Self> {
         let mut listeners = Vec::new();
         let mut add = |listener: String, role| {
-            listeners.push(TlsSettings { values: TlsSettings::values_of(config, &listener), listener, role })
+            listeners.push(Self { values: Self::values_of(config, &listener), listener, role })
         };
 
         if config.values.has_role("broker") {
