@@ -11,7 +11,7 @@ use alloc::format;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use corelog_base::config::BalancerMode;
+use corelog_base::config::{BalancerMode, TlsSettings};
 use corelog_base::io::{Action, LogLevel, Mark};
 use corelog_base::limits;
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset};
@@ -132,7 +132,7 @@ impl FollowerSessions {
         let session = Session {
             connection,
             follower,
-            may_splice: cx.config.peer_tls_listener().is_none(),
+            may_splice: TlsSettings::peer_listener(cx.config).is_none(),
             credit: 0,
             throttle: Throttle::default(),
             throttle_rate: None,
@@ -518,6 +518,7 @@ impl Session {
             session: self.connection,
             stream: id,
             charged: request.max_bytes,
+            end: request.end,
             is_leader_throttled,
             is_follower_throttled,
             is_reassignment: follower.is_adding,
@@ -551,7 +552,10 @@ impl Session {
 
         let log = cx.logs.partition(PartitionId(id.leader_partition));
         let mut bytes = records.len();
-        if bytes == 0 && stream.next < transfer.end && transfer.end <= log.active().base_offset {
+
+        // A pooled read may be empty although the log has batches.
+        let may_be_gap = bytes == 0 && !transfer.is_pooled && log.segments()[log.segment_of(stream.next)].has_gaps;
+        if may_be_gap && stream.next < transfer.end && transfer.end <= log.active().base_offset {
             records = fill_final_gap(log, transfer.end);
             bytes = records.len();
         }
