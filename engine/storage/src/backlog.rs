@@ -1,13 +1,12 @@
 //! The shard's *backlog*: flushed records that are in the journal, but not yet in their segment files.
 //!
 //! A write-back pass that cannot keep up *defers* its writes: it journals where the batches are, and adds a
-//! [`Span`](crate::log::backlog::Span) to their log. [`read`] gets the bytes back, and [`copy`] writes them to the segment
+//! [`Span`](crate::log::backlog::Span) to their log. [`read`] gets the bytes back, and the copier writes them to the segment
 //! files later. Records that are deleted first are never written twice.
 //!
 //! A journal file is freed once no span needs it. Segments are written in order, so the copier frees the oldest first. This
 //! module has the rules for when the backlog may grow, and when it must shrink.
 
-pub(crate) mod copy;
 pub(crate) mod files;
 pub(crate) mod read;
 mod rebuild;
@@ -22,10 +21,7 @@ use crate::log::partition_log::PartitionLog;
 use crate::scheduler::COPY_PERCENT_MAX;
 use crate::{LogLimits, PartitionId};
 
-/// A shard may have one span per this many bytes of its tail cache, which keeps checkpoints small beside a pass.
-const TAIL_BYTES_PER_SPAN: usize = 4096;
-const SPANS_MIN: usize = 1024;
-/// The backlog's files may exceed its live bytes by a quarter, and by this many files.
+/// The backlog's files may exceed its live bytes by a quarter, up to half of the free space, and by this many files.
 const DEAD_FILES_MAX: u64 = 4;
 /// Each further dead file adds this share of the device. Retention leaves some all the time, and bursts at the full rate would stall commits.
 const COPY_PERCENT_PER_DEAD_FILE: u64 = 5;
@@ -71,6 +67,12 @@ impl BacklogAccounts {
         self.by_age.first().map(|(age, _)| *age)
     }
 
+    /// Iterates over the logs with a backlog, oldest first. With `only_oldest`, over those that need the oldest file.
+    pub(crate) fn oldest_logs(&self, only_oldest: bool) -> impl Iterator<Item = PartitionId> {
+        let oldest = self.oldest();
+        self.by_age.iter().take_while(move |(age, _)| !only_oldest || Some(*age) == oldest).map(|(_, id)| *id)
+    }
+
     fn age_of(&self, log: &PartitionLog) -> Option<Age> {
         let span = log.backlog.spans().front()?;
         Some(if span.journal == self.journal {
@@ -102,7 +104,6 @@ impl BacklogAccounts {
 pub(crate) struct BacklogLimits {
     pub(crate) policy: WriteBackPolicy,
     pub(crate) bytes_max: u64,
-    spans_max: usize,
 }
 
 /// The state of a backlog relative to its limits.
@@ -128,7 +129,6 @@ impl BacklogLimits {
         Self {
             policy: limits.write_back,
             bytes_max: limits.backlog_bytes_max,
-            spans_max: (limits.tail_bytes / TAIL_BYTES_PER_SPAN).max(SPANS_MIN),
         }
     }
 
@@ -140,13 +140,13 @@ impl BacklogLimits {
             Some(Age::Inherited(..)) => journal.backlog_files_from(0) as u64,
             Some(Age::Own(first)) => journal.backlog_files_from(first) as u64,
         };
-        let is_within_limits = accounts.bytes < self.bytes_max && accounts.spans < self.spans_max;
+        let is_within_limits = accounts.bytes < self.bytes_max;
 
         // A backlog in a journal that cannot grow would block appends for good.
         let is_short_of_space = disk.available < copy_space(journal) || !journal.can_grow();
         let may_grow = is_within_limits && !is_short_of_space;
 
-        let files_allowed = (accounts.bytes + accounts.bytes / 4) / journal.geometry().file_len + DEAD_FILES_MAX;
+        let files_allowed = (accounts.bytes + (accounts.bytes / 4).min(disk.available / 2)) / journal.geometry().file_len + DEAD_FILES_MAX;
         let copy_percent = if may_grow || accounts.is_empty() {
             (files.saturating_sub(files_allowed) * COPY_PERCENT_PER_DEAD_FILE).min(COPY_PERCENT_MAX)
         } else {

@@ -290,10 +290,7 @@ impl PartitionCheckpoint {
                 Err(_) if span.segment == self.flushed_segment && !span.seals => self.flushed_offset_position,
                 Err(_) => return false,
             };
-            span.start <= span.from.min(span.end)
-                && span.from <= span.to
-                && span.end <= span.to
-                && u64::from(span.end) <= len
+            span.is_ordered() && u64::from(span.end) <= len
         };
         if !self.backlog.iter().all(is_valid) || !self.backlog.windows(2).all(|pair| pair[0].is_followed_by(&pair[1])) {
             return Err("the backlog has a gap or is outside the log");

@@ -413,6 +413,8 @@ pub struct LogLimits {
     pub write_back: WriteBackPolicy,
     /// `corelog.journal.backlog.max.bytes`.
     pub backlog_bytes_max: u64,
+    /// `corelog.journal.erase.max.ms`.
+    pub erase_deadline: Option<corelog_base::types::Micros>,
     /// Scrubber settings.
     pub scrub: ScrubConfig,
     /// `log.retention.check.interval.ms`.

@@ -13,5 +13,6 @@ pub mod producer_snapshot;
 pub mod producer_state;
 mod remote;
 pub mod segment;
+pub(crate) mod span_tree;
 pub mod tail;
 pub mod unstable;

@@ -18,6 +18,8 @@ pub(crate) struct LogTable {
     by_id: Vec<Option<Box<PartitionLog>>>,
     by_key: BTreeMap<(TopicId, i32), PartitionId>,
     pub(crate) released: Released,
+    /// Set when records are deleted, until write-back has noted that the journal may still have them.
+    pub(crate) has_deleted_records: bool,
 }
 
 impl LogTable {
@@ -36,6 +38,7 @@ impl LogTable {
     pub(crate) fn remove(&mut self, id: PartitionId) -> Option<Box<PartitionLog>> {
         let log = self.by_id[id.0 as usize].take()?;
         self.by_key.remove(&(log.topic_id(), log.index()));
+        self.has_deleted_records = true;
         Some(log)
     }
 

@@ -201,6 +201,7 @@ impl Retention {
         if !deleted.is_empty() && log.may_have_files() {
             cx.removals.remove_expired(log, &deleted, &mut cx.io);
         }
+        cx.partitions.has_deleted_records |= !deleted.is_empty();
         for segment in &deleted {
             cx.reads.segment_removed(id, segment.base_offset);
         }

@@ -197,9 +197,9 @@ impl Cursor {
         if p.backlog.contains(segment, self.position) {
             let range = self.position..flushed_len(p, segment).min(self.position + READ_BYTES);
             let bytes = range.end - range.start;
-            let spans = p.backlog.spans_of(segment, range.clone(), BACKLOG_SPANS_MAX);
+            let request = RangeRequest::for_fetch(&p.backlog, segment, range, BACKLOG_SPANS_MAX);
             let mode = Mode::Fetch(Stretch { len_max: BACKLOG_BUDGET_BYTES, bytes_max: bytes, min_one_batch: true });
-            let round = Round::new([RangeRequest { spans, range }].into(), mode, io.block);
+            let round = Round::new([request].into(), mode, io.block);
             let round = Some(RunningRound::new(round, StorageTask::Scrub));
             return (InFlight { source: Source::Backlog, opened: Vec::new(), file_generation, round }, bytes);
         }

@@ -431,7 +431,8 @@ impl LogStore {
             journal_written_bytes: journal.submitted_bytes(),
             backlog_bytes: self.tails.backlog().bytes(),
             backlog_files: journal.backlog_files() as u64,
-            backlog_written_bytes: self.write_back.copier.written_bytes(),
+            backlog_written_bytes: self.write_back.copied_bytes(),
+ unerased_seconds: self.write_back.unerased_age().as_millis() / 1_000,
             backlog_read_bytes: self.reads.backlog_bytes(),
             journal_unwritten_bytes: journal.unwritten_bytes() as u64,
             is_disk_full: self.disk.is_full(),
@@ -1054,8 +1055,8 @@ impl LogStore {
                 let is_known = self.journal.completed(op, &result, &mut self.ids, actions)?;
                 assert!(is_known, "the journal tracks its operations");
             }
-            StorageTask::WriteBack => {
-                self.write_back.handle_completion(now, op, result, context!(WriteBack, self, actions))?
+            StorageTask::WriteBack | StorageTask::Backlog => {
+                self.write_back.handle_completion(now.monotonic, op, result, context!(WriteBack, self, actions))?
             }
             StorageTask::Compaction => {
                 self.compactor.handle_completion(now, result, context!(Compaction, self, actions))?
@@ -1070,9 +1071,6 @@ impl LogStore {
             }
             StorageTask::Scrub => {
                 self.repairs.scrubber.handle_completion(now.monotonic, op, result, context!(Repair, self, actions))
-            }
-            StorageTask::Backlog => {
-                self.write_back.handle_copy_completion(now.monotonic, op, result, context!(WriteBack, self, actions))?
             }
             StorageTask::Move => self.moves.handle_completion(now.monotonic, result, context!(Move, self, actions))?,
             StorageTask::Close => {}
@@ -1176,7 +1174,7 @@ impl LogStore {
             self.write_back.request_capacity(1);
         }
 
-        self.write_back.poll(now, status, context!(WriteBack, self, actions));
+        self.write_back.poll(now.monotonic, status, context!(WriteBack, self, actions));
     }
 
     /// Returns whether the tasks other than write-back, removals and the journal can cause no further I/O.
@@ -1304,8 +1302,9 @@ impl LogStore {
         self.write_back.request_checkpoint();
     }
 
-    /// Resumes segment deletions that the previous process did not finish.
+    /// Resumes the deletions that the previous process may not have finished, of segments and in the journal.
     pub(crate) fn resume_deletions(&mut self) {
+        self.partitions.has_deleted_records = true;
         self.retention.resume_trims(&mut self.partitions, &mut self.tails);
     }
 

@@ -266,7 +266,6 @@ impl Truncations {
                     self.rounds += 1;
                     Progress::Next(TruncationStage::Scanning)
                 }
-                Some(Source::Copier) => await_copy(log, prefix.segment.base_offset + 1, cx.write_back)?,
                 None => Progress::Next(TruncationStage::LoadingAborted),
             },
             (TruncationStage::LoadingAborted, Some(prefix)) => {
@@ -450,6 +449,7 @@ impl Truncations {
         // A log that returns to the shard that has released it must be in the next checkpoint with its new state.
         let key = (log.topic_id(), log.index());
         let identity = log.assigned_at;
+        cx.partitions.has_deleted_records |= matches!(job.change, Change::Truncate(_) | Change::Reset(_));
         cx.partitions.released.confirm(key, identity);
     }
 }

@@ -200,6 +200,8 @@ pub struct JournalConfig {
     pub files_max: usize,
     /// `corelog.journal.backlog.max.bytes`, per shard. `u64::MAX` leaves disk space as the limit, and 0 disables the backlog.
     pub backlog_bytes_max: u64,
+    /// `corelog.journal.erase.max.ms`.
+    pub erase_deadline: Option<Micros>,
     /// Least time for which a shard's journal keeps unneeded files above `files_max`.
     pub shrink_delay: Micros,
     /// Size of a metadata log file.
@@ -394,6 +396,7 @@ impl Default for BrokerConfig {
                 file_bytes: 1,
                 files_max: 0,
                 backlog_bytes_max: u64::MAX,
+erase_deadline: None,
                 shrink_delay: Micros(0),
                 metadata_file_bytes: 0,
                 metadata_files_max: METADATA_FILES_MAX,

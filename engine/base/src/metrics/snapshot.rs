@@ -346,6 +346,8 @@ pub struct LogStats {
     pub backlog_written_bytes: u64,
     /// Bytes read from the journal for readers.
     pub backlog_read_bytes: u64,
+    /// The time since the oldest deletion whose records may remain in the journal.
+    pub unerased_seconds: u64,
     /// Journal bytes buffered or being written.
     pub journal_unwritten_bytes: u64,
     /// Whether produce requests are rejected for lack of disk space.

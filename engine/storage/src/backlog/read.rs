@@ -1,8 +1,8 @@
 //! Reads byte ranges of segments from the journal, for any number of logs at once.
 //!
 //! The batches of one log are scattered, but those of many logs are adjacent. A *round* therefore sorts all that its requests
-//! need by its place in the journal, and merges neighbours into large reads. It reads the spans' extent lists first, and then
-//! the batches. In between, it may [rebuild](super::rebuild) the lists that it could not read.
+//! need by its place in the journal, and merges neighbours into large reads. It reads the nodes of merged spans, the extent
+//! lists, and then the batches. It may [rebuild](super::rebuild) the lists that it could not read.
 
 use alloc::collections::{BTreeMap, BinaryHeap, VecDeque};
 use alloc::string::String;
@@ -15,13 +15,15 @@ use bytes::Bytes;
 use corelog_base::io::{
     ENOENT, FileId, IoError, IoResult, OpId, OpenMode, SharedFile, Step, StorageTask, is_data_error,
 };
+use corelog_base::types::Offset;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 
 use super::files::SpanFiles;
 use super::rebuild::{LogName, LostList, Rebuild};
 use crate::journal::extent::Content;
 use crate::journal::{Extent, Geometry, Journal, JournalFile, JournalId};
-use crate::log::backlog::Span;
+use crate::log::backlog::{Backlog, Span};
+use crate::log::span_tree;
 use crate::scheduler::OPERATION_COST;
 use crate::submit::Io;
 
@@ -37,11 +39,56 @@ const OPEN_FILES_MAX: usize = 2;
 pub(crate) struct RangeRequest {
     pub(crate) spans: Vec<Span>,
     pub(crate) range: Range<u64>,
+    /// Limits on the spans whose lists are read: their number, and the position before which they start.
+    spans_max: usize,
+    listed_end: u64,
+}
+
+impl RangeRequest {
+    /// Requests `range` of a segment, as far as `spans_max` lists have it.
+    pub(crate) fn for_fetch(backlog: &Backlog, segment: Offset, range: Range<u64>, spans_max: usize) -> Self {
+        Self { spans: backlog.spans_of(segment, range.clone(), spans_max), listed_end: range.end, range, spans_max }
+    }
+
+    /// Requests the files with which `span` begins, and no batch. If it is merged, the result has descendants in its place, of
+    /// which the first is not.
+    pub(crate) fn for_files(span: Span) -> Self {
+        Self { spans: [span].into(), range: 0..0, spans_max: 1, listed_end: 0 }
+    }
+
+    /// Requests the next write to a log's segment: its first span, and further ones up to `bytes_max`. If that span is merged,
+    /// this is [`Self::for_files`].
+    pub(crate) fn for_copy(backlog: &Backlog, bytes_max: u64) -> Self {
+        let first = backlog.spans()[0];
+        if first.is_merged() {
+            return Self::for_files(first);
+        }
+
+        let mut spans = Vec::from([first]);
+        let mut range = first.unwritten();
+        for span in backlog.spans().iter().take(span_tree::UNMERGED).skip(1) {
+            if span.segment != first.segment || span.is_merged() || span.unwritten().end > range.start + bytes_max {
+                break;
+            }
+            spans.push(*span);
+            range.end = span.unwritten().end;
+        }
+        Self { spans_max: spans.len(), listed_end: range.end, spans, range }
+    }
+
+    /// Returns the spans whose lists are read.
+    fn listed(&self) -> &[Span] {
+        &self.spans[..self.spans.len().min(self.spans_max)]
+    }
 }
 
 /// The result of a [`RangeRequest`].
 #[derive(Debug, Default)]
 pub(crate) struct RangeData {
+    /// The first span of the request. If the log no longer has it, a failure says nothing about the data.
+    pub(crate) requested: Option<Span>,
+    /// The spans of the request, with descendants in place of those whose nodes were read.
+    pub(crate) spans: Vec<Span>,
     /// The segment's bytes from the block that has the start of the range, as a direct read of its file would return them.
     /// Those before the range, and those that could not be read, are zero.
     pub(crate) bytes: Bytes,
@@ -52,6 +99,13 @@ pub(crate) struct RangeData {
     pub(crate) is_intact: bool,
     /// A failure that says nothing about the data, such as a lack of memory. The bytes are then incomplete.
     pub(crate) error: Option<IoError>,
+}
+
+impl RangeData {
+    /// Returns whether the read has failed after its span was replaced, so that its node may be gone. It must be repeated.
+    pub(crate) fn is_outdated(&self, backlog: &Backlog) -> bool {
+        !self.is_intact && self.requested.is_some_and(|span| backlog.position(&[span]).is_none())
+    }
 }
 
 /// The purpose of a round.
@@ -129,6 +183,9 @@ pub(crate) struct MergedRead {
 #[derive(Debug)]
 struct Progress {
     request: RangeRequest,
+    requested: Option<Span>,
+    /// The copies of its next node that were tried.
+    node_attempts: u8,
     /// The extents of each span, once its list is read.
     lists: Vec<Option<Vec<Extent>>>,
     /// Set if unreadable lists are to be rebuilt.
@@ -149,6 +206,7 @@ pub(crate) struct Round {
     mode: Mode,
     block: u64,
     requests: Vec<Progress>,
+    has_nodes: bool,
     has_lists: bool,
     /// Set by [`Self::rebuild_lists`], until the rebuild starts.
     geometry: Option<Geometry>,
@@ -160,32 +218,16 @@ pub(crate) struct Round {
 
 impl Round {
     pub(crate) fn new(requests: Vec<RangeRequest>, mode: Mode, block: usize) -> Self {
-        let mut lists = Vec::new();
-        let mut progress = Vec::with_capacity(requests.len());
-        for (index, request) in requests.into_iter().enumerate() {
-            for (at, span) in (0..).zip(&request.spans) {
-                lists.push(Wanted { journal: span.journal, extent: span.list, request: index, at });
-                if mode == Mode::Copy {
-                    lists.extend(span.files().map(|extent| Wanted {
-                        journal: span.journal,
-                        extent,
-                        request: index,
-                        at,
-                    }));
-                }
-            }
-            progress.push(Progress::new(request));
-        }
-
         let block = block as u64;
         Self {
             mode,
             block,
-            requests: progress,
+            requests: requests.into_iter().map(Progress::new).collect(),
+            has_nodes: false,
             has_lists: false,
             geometry: None,
             rebuild: None,
-            queued: merge(lists, mode, block),
+            queued: VecDeque::new(),
             in_flight: 0,
             in_flight_bytes: 0,
         }
@@ -206,6 +248,9 @@ impl Round {
     /// Returns the read that [`Self::start_read`] would start, if the limits allow one. Its journal file `exists`.
     fn peek_read(&mut self, exists: impl Fn(JournalFile) -> bool) -> Option<&mut MergedRead> {
         loop {
+            if !self.has_nodes && self.queued.is_empty() && self.in_flight == 0 {
+                self.queue_lists();
+            }
             if !self.has_lists && self.queued.is_empty() && self.in_flight == 0 && !self.queue_rebuild(&exists) {
                 self.has_lists = true;
                 self.queue_batches();
@@ -271,6 +316,7 @@ impl Round {
                 Content::Batch | Content::Fragment | Content::LastFragment => {
                     progress.store(wanted.at, payload, self.block);
                 }
+                Content::List if is_intact && !self.has_nodes => progress.handle_node(wanted.at as usize, payload, self.mode),
                 Content::List if is_intact => progress.lists[wanted.at as usize] = Extent::decode_list(payload),
                 Content::Files if is_intact => progress.files.merge(SpanFiles::decode(payload).unwrap_or_default()),
                 Content::List | Content::Files => {}
@@ -287,6 +333,28 @@ impl Round {
     pub(crate) fn finish(self) -> Vec<Option<RangeData>> {
         assert!(self.is_complete(), "no read is outstanding");
         self.requests.into_iter().map(Progress::finish).collect()
+    }
+
+    /// Queues the next node of each request that needs one. Once none does, queues the extent lists.
+    fn queue_lists(&mut self) {
+        let mut wanted = Vec::new();
+        for (request, progress) in self.requests.iter_mut().enumerate() {
+            wanted.extend(progress.next_node(request, self.mode));
+        }
+
+        self.has_nodes = wanted.is_empty();
+        if self.has_nodes {
+            for (request, progress) in self.requests.iter_mut().enumerate() {
+                for (at, span) in (0..).zip(progress.request.listed()) {
+                    let files = if self.mode == Mode::Copy { span.files() } else { None };
+                    for extent in [span.list].into_iter().chain(files) {
+                        wanted.push(Wanted { journal: span.journal, extent, request, at });
+                    }
+                    progress.lists.push(None);
+                }
+            }
+        }
+        self.queued = merge(wanted, self.mode, self.block);
     }
 
     /// Queues the next read for the lists that are rebuilt. Returns false if there is none, and the lists are final.
@@ -323,8 +391,8 @@ impl Round {
         let mut lost: BTreeMap<LogName, Vec<LostList>> = BTreeMap::new();
         for (request, progress) in self.requests.iter().enumerate() {
             let Some(log) = progress.log else { continue };
-            for (index, span) in progress.request.spans.iter().enumerate() {
-                if progress.lists[index].is_none() {
+            for (index, span) in progress.request.listed().iter().enumerate() {
+                if progress.lists[index].is_none() && !span_tree::is_lost(span) {
                     lost.entry(log).or_default().push(LostList::new(request, index, *span));
                 }
             }
@@ -369,7 +437,9 @@ impl Round {
 impl Progress {
     fn new(request: RangeRequest) -> Self {
         Self {
-            lists: alloc::vec![None; request.spans.len()],
+            lists: Vec::new(),
+            requested: request.spans.first().copied(),
+            node_attempts: 0,
             request,
             log: None,
             files: SpanFiles::default(),
@@ -379,6 +449,36 @@ impl Progress {
             is_intact: true,
             error: None,
         }
+    }
+
+    /// Returns the next copy to try of the first node that is needed.
+    fn next_node(&mut self, request: usize, mode: Mode) -> Option<Wanted> {
+        loop {
+            let at = self.request.listed().iter().position(Span::is_merged)?;
+            let span = self.request.spans[at];
+            let copies = [(span.list.ordinal, span.list.position), span.mirror];
+            if let Some(&(ordinal, position)) = copies.get(usize::from(self.node_attempts)) {
+                self.node_attempts += 1;
+                let extent = Extent { ordinal, position, ..span.list };
+                return Some(Wanted { journal: span.journal, extent, request, at: at as u64 });
+            }
+            self.replace_span(at, span_tree::lost_children(&span), mode);
+        }
+    }
+
+    fn handle_node(&mut self, at: usize, node: &[u8], mode: Mode) {
+        if let Some(children) = span_tree::decode(&self.request.spans[at], node) {
+            self.replace_span(at, children, mode);
+        }
+    }
+
+    fn replace_span(&mut self, at: usize, children: Vec<Span>, mode: Mode) {
+        let RangeRequest { spans, range, listed_end, .. } = &mut self.request;
+        spans.splice(at..=at, children);
+        if mode != Mode::Copy {
+            spans.retain(|span| u64::from(span.end) > range.start && u64::from(span.start) < *listed_end);
+        }
+        self.node_attempts = 0;
     }
 
     /// Records that an extent is unreadable.
@@ -393,7 +493,7 @@ impl Progress {
 
     /// Returns the extents that overlap the range, in log order.
     fn extents(&mut self, index: usize, mode: Mode) -> Vec<Wanted> {
-        let RangeRequest { spans, range } = &self.request;
+        let RangeRequest { spans, range, .. } = &self.request;
         let mut wanted: Vec<Wanted> = Vec::new();
         let mut covered = range.start;
 
@@ -452,8 +552,8 @@ impl Progress {
     fn finish(mut self) -> Option<RangeData> {
         let mut buffer = self.buffer.take()?;
         buffer.pad_with_zeros_to(self.len);
-        let Self { files, has_all_files, is_intact, error, .. } = self;
-        Some(RangeData { bytes: buffer.freeze(), files, has_all_files, is_intact, error })
+        let Self { request, requested, files, has_all_files, is_intact, error, .. } = self;
+        Some(RangeData { requested, spans: request.spans, bytes: buffer.freeze(), files, has_all_files, is_intact, error })
     }
 }
 

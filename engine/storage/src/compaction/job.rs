@@ -537,6 +537,7 @@ impl CompactionJob {
 
     /// Installs the compacted segment in memory after the file swap.
     fn segments_replaced(id: PartitionId, replacement: &Replacement, cx: &mut CompactionContext<'_>) {
+        cx.partitions.has_deleted_records = true;
         let Some(p) = cx.partitions.get_mut(id) else { return };
         p.replace_segments(replacement).expect("the job held the partition's slot");
         // Cached batches have the byte positions of the old segments.

@@ -53,6 +53,21 @@ pub struct Span {
 }
 
 impl Span {
+    /// Returns whether its list has [spans](super::span_tree) instead of extents.
+    pub(crate) fn is_merged(&self) -> bool {
+        self.level > 0
+    }
+
+    /// Returns whether its positions are consistent.
+    pub(crate) fn is_ordered(&self) -> bool {
+        self.start <= self.from.min(self.end) && self.from.max(self.end) <= self.to
+    }
+
+    /// Returns the size of its list and its files.
+    pub(crate) fn entry_len(&self) -> u32 {
+        self.list.len.saturating_add(self.files_len)
+    }
+
     /// Returns the bytes that the segment file lacks, without padding.
     pub(crate) fn unwritten(&self) -> Range<u64> {
         // After accepted data loss, a sealed segment may end before its flushed length.
@@ -62,7 +77,7 @@ impl Span {
 
     /// Returns the ordinals of the journal files that may have its batches and its list, which follows them.
     pub(crate) fn ordinals(&self) -> Range<u64> {
-        self.first_ordinal..self.list.ordinal.saturating_add(1)
+        self.first_ordinal..self.list.ordinal.max(self.mirror.0).saturating_add(1)
     }
 
     /// Returns the location of the snapshot and the indexes, if its entry has any.
@@ -192,7 +207,7 @@ impl Backlog {
                 kept.push(*span);
                 continue;
             }
-            if span.level > 0 {
+            if span.is_merged() {
                 return None;
             }
 
@@ -218,6 +233,25 @@ impl Backlog {
 
         self.bytes += span.bytes();
         self.spans.push_back(span);
+    }
+
+    /// Returns the index of `spans`, unless any of them was copied, merged, cut or deleted.
+    pub(crate) fn position(&self, spans: &[Span]) -> Option<usize> {
+        let first = spans.first()?;
+        let at = self.spans.partition_point(|span| (span.segment, span.from) < (first.segment, first.from));
+        let key = |span: &Span| Span { first_ordinal: 0, ..*span };
+        self.spans.range(at..).take(spans.len()).map(key).eq(spans.iter().map(key)).then_some(at)
+    }
+
+    /// Replaces the spans in `range` by their parent or their descendants.
+    pub(crate) fn replace(&mut self, range: Range<usize>, spans: &[Span]) {
+        let bytes = self.bytes;
+        let rest = self.spans.split_off(range.start);
+        self.bytes -= rest.iter().map(Span::bytes).sum::<u64>();
+        for span in spans.iter().chain(rest.range(range.len()..)) {
+            self.push(*span);
+        }
+        assert!(self.bytes == bytes, "the new spans have the same bytes");
     }
 
     /// Removes the first `count` spans, which are durable in their segment file.

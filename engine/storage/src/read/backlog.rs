@@ -216,9 +216,10 @@ impl ReadJob {
         let (position, len) = self.data_range();
         let backlog = &partitions[self.partition].backlog;
         let spans_max = if self.pool.is_some() { POOLED_SPANS_MAX } else { JOB_SPANS_MAX };
-        let spans = backlog.spans_of(self.segment, position..position + len.max(1), spans_max);
+        let mut request = RangeRequest::for_fetch(backlog, self.segment, position..position + len.max(1), spans_max);
         let len_max = self.pool.map_or(len, |member| member.max_bytes as u64);
-        RangeRequest { spans, range: position..position + len_max.max(1) }
+        request.range.end = position + len_max.max(1);
+ request
     }
 }
 
@@ -242,8 +243,9 @@ impl Reads {
 
     /// Continues the job of [`Self::next_backlog_result`].
     pub(crate) fn handle_backlog_result(&mut self, p: &PartitionLog, cx: &mut ReadContext<'_>) {
-        let (mut job, RangeData { bytes: data, error, .. }) =
-            self.backlog.done.pop_front().expect("a job has its bytes");
+        let (mut job, result) = self.backlog.done.pop_front().expect("a job has its bytes");
+        let is_outdated = result.is_outdated(&p.backlog);
+        let RangeData { bytes: data, error, .. } = result;
         let (position, _) = job.data_range();
         self.backlog.scanned_bytes += data.len();
         if data.is_empty() && !job.needs_batch() {
@@ -251,7 +253,7 @@ impl Reads {
         }
 
         // If the bytes were copied meanwhile, their journal file may have been reused.
-        let was_copied = !p.backlog.contains(job.segment, position);
+        let was_copied = is_outdated || !p.backlog.contains(job.segment, position);
         if job.pool.take().is_some()
             && let Purpose::Fetch { max_bytes, .. } = &mut job.purpose
         {

@@ -16,15 +16,15 @@ use super::log_dirs::LogDirStates;
 use super::repair::Scope;
 use super::shard_files::{FIRST_CHECKPOINTS, geometry, write_checkpoints};
 use super::{Recovery, StartError, run_chain, start_error};
-use crate::backlog::copy::{first_spans, write_steps};
-use crate::backlog::read::{Mode, RangeData, Round};
+use crate::backlog::read::{Mode, RangeData, RangeRequest, Round};
 use crate::checkpoint::{Checkpoint, PartitionCheckpoint};
 use crate::journal::archive::{Archive, removal_steps};
 use crate::journal::{Geometry, JournalId, JournalKind};
 use crate::log::partition_log::PartitionLog;
 use crate::offline::OfflineState;
+use crate::submit::sync_all;
 use crate::superblock::{Contents, Superblock};
-use crate::writeback::steps::strip_syncs;
+use crate::writeback::steps::{copy_steps, strip_syncs};
 
 /// Attempts to read a part of the backlog before it is copied as it is.
 const READ_ATTEMPTS: usize = 3;
@@ -114,7 +114,8 @@ impl NewShards {
         generations: [u64; 2],
         contents: &Contents,
     ) -> Result<(), IoError> {
-        recovery.disk.run(Step::SyncAll)?;
+        let partition_dirs = self.logs.iter().flatten().map(PartitionLog::log_dir);
+        run_chain(recovery.disk, sync_all(partition_dirs.collect()))?;
         for shard in self.layout.topologies().map(|topology| topology.shard_id) {
             let checkpoint = self.checkpoint(recovery, shard);
             write_checkpoints(recovery, &self.layout.dir(shard), &checkpoint, generations, contents)?;
@@ -128,7 +129,7 @@ fn copy_error(error: IoError) -> StartError {
     start_error(format!("cannot copy the backlog to the segments: {error}; another attempt continues from here"))
 }
 
-/// Writes the first span of `log` to its segment, without syncing it.
+/// Writes the first span of `log` to its segment, without syncing it. A merged span is only replaced by its descendants.
 fn copy_first_span(recovery: &mut Recovery<'_>, log: &mut PartitionLog, geometry: &Geometry) -> Result<(), StartError> {
     let mut data = read_first_span(recovery, log, geometry);
     if let Some(error) = data.error.take() {
@@ -143,12 +144,17 @@ fn copy_first_span(recovery: &mut Recovery<'_>, log: &mut PartitionLog, geometry
         recovery.accept_replica_loss(Scope::Log(log), message)?;
     }
 
-    let spans = first_spans(log, 0).spans;
-    let mut steps = write_steps(log, &spans, data, 0, geometry.block, &mut recovery.ids);
+    if log.backlog.spans()[0].is_merged() {
+        log.backlog.replace(0..1, &data.spans);
+        return Ok(());
+    }
+
+    let count = data.spans.len();
+    let mut steps = copy_steps(log, data, 0, geometry.block, &mut recovery.ids);
     strip_syncs(&mut steps);
     run_chain(recovery.disk, steps).map_err(copy_error)?;
     log.has_dir = true;
-    log.backlog.drop_written(spans.len());
+    log.backlog.drop_written(count);
     Ok(())
 }
 
@@ -156,7 +162,7 @@ fn read_first_span(recovery: &mut Recovery<'_>, log: &PartitionLog, geometry: &G
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let mut round = Round::new([first_spans(log, 0)].into(), Mode::Copy, geometry.block);
+        let mut round = Round::new([RangeRequest::for_copy(&log.backlog, 0)].into(), Mode::Copy, geometry.block);
         if attempts == READ_ATTEMPTS {
             round.rebuild_lists(0, (log.topic_id().0, log.index()), geometry);
         }

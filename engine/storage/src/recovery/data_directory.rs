@@ -190,7 +190,7 @@ impl DataDirectory {
         shards.iter().for_each(|shard| shard.journal.claim());
         remove_dead_files(recovery).map_err(start_error)?;
 
-        let file_systems: Vec<_> = (0..config.log_dir_count()).map(|dir| recovery.disk.file_system(dir)).collect();
+        let file_systems: Vec<_> = (0..config.log_dirs.count()).map(|dir| recovery.disk.file_system(dir)).collect();
         let device_ids: Vec<_> = file_systems.iter().map(|system| system.device).collect();
         let builder = StoreBuilder {
             config,

@@ -162,6 +162,7 @@ fn log_limits(config: &BrokerConfig, seed: u64, has_reliable_syncfs: bool) -> Lo
         read_bytes: config.memory.reads as usize,
         segment_reads: config.segment_reads,
         write_back: config.write_back,
+        erase_deadline: config.journal.erase_deadline,
         backlog_bytes_max: config.journal.backlog_bytes_max,
         scrub: config.scrub,
         retention_check_ms: config.expiration_check_interval_ms(),

@@ -39,8 +39,6 @@ enum NextRead {
 pub(super) enum Source {
     File(Vec<Step>),
     Backlog(RangeRequest, Mode),
-    /// They are below a node of spans, and must first be copied to the segment's files.
-    Copier,
 }
 
 /// The part of a log that a truncation retains.
@@ -115,14 +113,13 @@ impl Prefix {
         match self.next? {
             NextRead::Snapshot => {
                 let span = log.backlog.spans().iter().find(|span| span.segment == segment && span.has_snapshot)?;
-                let request = RangeRequest { spans: vec![*span], range: 0..0 };
-                Some(if span.level > 0 { Source::Copier } else { Source::Backlog(request, Mode::Copy) })
+                Some(Source::Backlog(RangeRequest::for_files(*span), Mode::Copy))
             }
             NextRead::Batches(len) if log.backlog.contains(segment, position) => {
                 let range = position..position + len as u64;
-                let spans = log.backlog.spans_of(segment, range.clone(), CHUNK_SPANS_MAX);
+                let request = RangeRequest::for_fetch(&log.backlog, segment, range, CHUNK_SPANS_MAX);
                 let stretch = Stretch { len_max: CHUNK_JOURNAL_BYTES_MAX, bytes_max: len as u64, min_one_batch: true };
-                Some(Source::Backlog(RangeRequest { spans, range }, Mode::Fetch(stretch)))
+                Some(Source::Backlog(request, Mode::Fetch(stretch)))
             }
             NextRead::Batches(_) => None,
         }
@@ -161,6 +158,7 @@ impl Prefix {
         block: usize,
     ) -> Result<(), TruncateError> {
         match self.in_backlog(log) {
+            Some(_) if data.is_outdated(&log.backlog) => Ok(()),
             Some(Source::Backlog(_, Mode::Copy)) => self.handle_read(log, &data.files.snapshot, block),
             Some(_) => self.handle_read(log, &data.bytes, block),
             // The bytes were copied meanwhile, so their journal file may be gone.

@@ -1,9 +1,5 @@
 //! Deferred writes: a pass journals where a plan's batches are, instead of writing them to their segment.
-//!
-//! Invariant: a span joins its log's backlog only once its extent list, and with it every listed batch, is durable in the
-//! journal. Until then the batches stay in the tail, and the log stays locked.
 
-use alloc::collections::VecDeque;
 use alloc::vec::Vec;
 
 use crate::Durability;
@@ -14,12 +10,9 @@ use crate::log::backlog::Span;
 use crate::log::index::{encode_offsets, encode_times};
 use crate::log::partition_log::{PartitionLog, WriteBackPlan};
 use crate::log::producer_snapshot;
-use crate::writeback::segment_write::{JournaledSpan, SegmentWrite};
 
 /// The most batches in a span. Every read from a span starts with its whole list.
 const SPAN_BATCHES_MAX: usize = 4096;
-/// Approximate limit on the lists that are not yet durable, in bytes. It also bounds the work of one poll.
-const IN_FLIGHT_BYTES_MAX: usize = 256 << 10;
 /// Larger snapshots and indexes are written at once, since the copier holds those of a whole round in memory.
 const FILES_BYTES_MAX: usize = 32 << 10;
 /// So are the indexes of a larger segment. Without them, a timestamp lookup scans it from its beginning.
@@ -33,14 +26,16 @@ pub(super) enum DeferError {
     ListTooLarge,
 }
 
-/// The deferred writes of a pass that wait for the journal.
-#[derive(Debug, Default)]
-pub(super) struct Deferrals {
-    /// Each list that is not known to be durable: its commit and its size.
-    lists: VecDeque<(u64, usize)>,
-    list_bytes: usize,
-    /// The writes whose other files are durable.
-    waiting: VecDeque<SegmentWrite>,
+/// A span, and the commit that has its list.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct JournaledSpan {
+    pub(super) span: Span,
+    pub(super) sequence: u64,
+}
+
+/// Returns whether a list of `len` bytes leaves half of the reserve file to the entries that free space.
+pub(super) fn has_room_for_list(journal: &Journal, len: usize) -> bool {
+    journal.has_reserve(len + journal.geometry().payload_max() / 2)
 }
 
 /// Returns the number of batches after which a deferred plan ends.
@@ -48,18 +43,8 @@ pub(super) fn batches_max(journal: &Journal) -> usize {
     SPAN_BATCHES_MAX.min(journal.geometry().whole_batch_max() / 2 / EXTENT_LEN_MAX)
 }
 
-impl Deferrals {
-    pub(super) fn is_idle(&self) -> bool {
-        self.waiting.is_empty()
-    }
-
-    pub(super) fn has_capacity(&self) -> bool {
-        self.list_bytes < IN_FLIGHT_BYTES_MAX
-    }
-
     /// Journals the extents of `plan`, and the small files that it would write.
-    pub(super) fn journal(
-        &mut self,
+    pub(super) fn defer(
         log: &PartitionLog,
         plan: &WriteBackPlan,
         journal: &mut Journal,
@@ -76,10 +61,7 @@ impl Deferrals {
         let has_snapshot = plan.from == 0 && defer_snapshot(log, bytes_max, &mut files);
         let has_indexes = plan.seal.is_some() && defer_indexes(log, bytes_max, &mut files);
         let files = if has_snapshot || has_indexes { files.encode() } else { Vec::new() };
-        let entry_len = list.len() + files.len();
-
-        // Half of the reserve file is left to the entries that free space.
-        if !journal.has_reserve(entry_len + geometry.payload_max() / 2) {
+        if !has_room_for_list(journal, list.len() + files.len()) {
             return Err(DeferError::JournalFull);
         }
 
@@ -97,8 +79,7 @@ impl Deferrals {
             payload_crc: crc32c::crc32c_append(checksum, &files),
         };
         let location = journal.append(entry, &[&list, &files]);
-        self.lists.push_back((location.sequence, entry_len));
-        self.list_bytes += entry_len;
+
 
         let len = list.len() as u32;
         let list =
@@ -112,20 +93,6 @@ impl Deferrals {
         };
         Ok(JournaledSpan { span, sequence: location.sequence })
     }
-
-    /// Keeps a deferred write until its list is durable.
-    pub(super) fn push(&mut self, write: SegmentWrite) {
-        self.waiting.push_back(write);
-    }
-
-    /// Returns a write whose list is in a commit up to sequence `durable`.
-    pub(super) fn poll_durable(&mut self, durable: u64) -> Option<SegmentWrite> {
-        while let Some((_, len)) = self.lists.pop_front_if(|(sequence, _)| *sequence <= durable) {
-            self.list_bytes -= len;
-        }
-        self.waiting.pop_front_if(|write| write.deferred.is_some_and(|deferred| deferred.sequence <= durable))
-    }
-}
 
 /// Adds the producer snapshot at the flush point to `files`, unless it exceeds `bytes_max`. Returns false if it does.
 fn defer_snapshot(log: &PartitionLog, bytes_max: usize, files: &mut SpanFiles) -> bool {

@@ -12,6 +12,7 @@ use corelog_base::types::Offset;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use smallvec::smallvec;
 
+use crate::backlog::read::RangeData;
 use crate::log::aborted;
 use crate::log::index::{OffsetEntry, SegmentIndex};
 use crate::log::index_files::{self, NewEntries};
@@ -119,8 +120,48 @@ pub(crate) fn write_back_steps(
     steps
 }
 
+/// Returns the steps that make the spans of `data` durable in their segment's files.
+pub(crate) fn copy_steps(
+    log: &PartitionLog,
+    data: RangeData,
+    free_bytes: u64,
+    block: usize,
+    ids: &mut Ids,
+) -> Vec<Step> {
+    let RangeData { spans, bytes, files, .. } = data;
+    let from = u64::from(spans[0].from);
+    let last = spans[spans.len() - 1];
+    let seal = last.seals.then_some(u64::from(last.end));
+
+    // Recovery may have found the directory missing.
+    let mut steps = Vec::new();
+    if !log.has_dir {
+        create_dir(log, ids, &mut steps);
+    }
+
+    // The first write to the segment syncs the directory for this file too.
+    let path = |extension| paths::file(&log.dir(), last.segment, extension);
+    if !files.snapshot.is_empty() {
+        write_small_file(path("snapshot"), files.snapshot, ids, &mut steps);
+    }
+
+    let allocate = if last.seals { None } else { preallocation(log, from..last.to.into(), free_bytes, block) };
+    let data = if bytes.is_empty() { smallvec![] } else { smallvec![bytes] };
+    write_segment(log, SegmentData { segment: last.segment, from, data, seal, allocate }, ids, &mut steps);
+
+    if last.has_indexes {
+        write_small_file(path("index"), files.offset_index, ids, &mut steps);
+        write_small_file(path("timeindex"), files.time_index, ids, &mut steps);
+        steps.push(Step::SyncDir { path: log.dir() });
+    }
+    if last.seals {
+        write_epochs(log, log.segments[log.segment_of(last.segment)].next_offset, ids, &mut steps);
+    }
+    steps
+}
+
 /// Adds the steps that make a write to a `.log` file durable.
-pub(crate) fn write_segment(p: &PartitionLog, write: SegmentData, ids: &mut Ids, steps: &mut Vec<Step>) {
+fn write_segment(p: &PartitionLog, write: SegmentData, ids: &mut Ids, steps: &mut Vec<Step>) {
     let SegmentData { segment, from, data, seal, allocate } = write;
     let file = ids.file();
     // Avoid `O_CREAT` where possible: io_uring hands such opens to a worker thread.

@@ -167,6 +167,10 @@ pub const BROKER_KEYS: &[ConfigKey<BrokerConfig>] = keys! {
         "Maximum size of a shard's backlog: records that are in the journal and not yet in their segment files. -1 \
          leaves disk space as the limit. 0 disables the backlog, so that producers wait for write-back.",
         |config, value| config.journal.backlog_bytes_max = u64::try_from(value.number()).unwrap_or(u64::MAX);
+    "corelog.journal.erase.max.ms", Long(300_000, 1 << 40) => None,
+        "Time within which deleted records leave the journal, even if producers must be slowed to copy the backlog. By \
+         default they stay for as long as a backlog shares their files.",
+        |config, value| config.journal.erase_deadline = Some(Micros::from_millis(value.unsigned()));
     "corelog.journal.shrink.delay.ms", Int(0, I32_MAX) => Some("60000"),
         "Least time for which a journal keeps files above corelog.journal.files.max after it last needed them for \
          open transactions, a large batch or a restart.",
