@@ -13,9 +13,14 @@ use crate::server::testing::batch;
 
 const END: Offset = Offset(10);
 
+/// Returns a batch that exceeds a block, so that its log is in the checkpoint.
+fn records() -> Vec<u8> {
+    batch(&[&"v".repeat(5_000)])
+}
+
 /// Appends a record to partition 0, and returns its offset.
 fn produce(cluster: &mut TestCluster, host: u16) -> i64 {
-    let records = batch(&["v"]);
+    let records = records();
     let partitions = [PartitionProduceData { index: 0, records: Some(&records) }];
     let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];
     let reply =
@@ -28,11 +33,12 @@ fn produce(cluster: &mut TestCluster, host: u16) -> i64 {
 fn extend_log(file: &mut Vec<u8>, has_records: bool) {
     let Some(mut slot) = CHECKPOINT.decode(&file.clone().into()).unwrap() else { return };
     let mut checkpoint = Checkpoint::from_slot(&slot).unwrap();
-    for log in checkpoint.partitions.iter_mut().filter(|log| log.flushed_offset > Offset(0)) {
-        let len = log.sealed.pop().map_or(log.flushed_offset_position, |sealed| sealed.len);
+    for log in checkpoint.partitions.iter_mut().filter(|log| log.index == 0) {
+        let len = records().len() as u64;
         if has_records {
             let empty = SealedSegment::of(&Segment::new(Offset(0), log.created_ms));
             log.sealed.push(SealedSegment { len, next_offset: END, has_gaps: true, ..empty });
+            log.epochs = [(0, Offset(0))].into();
         } else {
             log.epochs.clear();
         }
