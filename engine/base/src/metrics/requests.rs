@@ -188,7 +188,7 @@ mod tests {
         let produce = requests.get(ApiKey::Produce);
         assert_eq!((produce.versions[9], produce.versions[13], produce.latency.sum_us()), (2, 1, 600));
         assert_eq!(produce.bytes.sum_us(), 12);
-        requests.record_response(ApiKey::Produce, &ErrorCounts { none: 3, others: vec![(ErrorCode(6), 1)] }, 7);
+        requests.record_response(ApiKey::Produce, &ErrorCounts { none: 3, others: alloc::vec![(ErrorCode(6), 1)] }, 7);
         let mut twice = requests.clone();
         twice.add(&requests);
         let produce = twice.get(ApiKey::Produce);
