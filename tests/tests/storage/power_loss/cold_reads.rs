@@ -37,6 +37,8 @@ struct Device {
     bytes: usize,
     operations: usize,
     idle_at: usize,
+    /// Whether the page cache returns zeros, as it can after a direct write.
+    is_stale: bool,
 }
 
 impl Device {
@@ -72,17 +74,20 @@ impl Device {
     fn run(&mut self, mut now: usize, disk: &mut impl Disk, steps: Vec<Step>) -> (usize, IoResult) {
         let mut results = Vec::new();
         for step in steps {
+            let mut is_stale = false;
             match &step {
                 Step::Open { file, path, mode } if path.contains("journal") => {
                     self.files.insert(*file, (path[path.len() - 4..].parse().unwrap(), mode.direct));
                 }
                 Step::Read { file, offset, len } if self.files.contains_key(file) => {
                     now = self.read(now, *file, *offset as usize, *len);
+                    is_stale = self.is_stale && !self.files[file].1;
                 }
                 _ => {}
             }
             let has_result = matches!(step, Step::Read { .. } | Step::Share { .. });
             match disk.run(step) {
+                Ok(bytes) if is_stale => results.push(vec![0; bytes.len()].into()),
                 Ok(bytes) => results.extend(has_result.then_some(bytes)),
                 Err(error) => return (now, Err(error)),
             }
@@ -185,7 +190,7 @@ struct Cost {
 }
 
 /// Has a group of `members` read `partitions`, with an empty page cache.
-fn consume(store: &mut Store, partitions: &[(PartitionId, Offset)], members: usize) -> Cost {
+fn consume(store: &mut Store, partitions: &[(PartitionId, Offset)], members: usize, mut device: Device) -> Cost {
     let mut consumers: Vec<_> = (0..members).map(|_| Consumer::default()).collect();
     for (index, (id, end)) in partitions.iter().enumerate() {
         consumers[index % members].positions.insert(*id, (Offset(0), *end));
@@ -195,7 +200,6 @@ fn consume(store: &mut Store, partitions: &[(PartitionId, Offset)], members: usi
     store.now.monotonic.0 += 20_000_000;
     store.run_until_idle();
 
-    let mut device = Device::default();
     let mut completions: BTreeMap<(usize, OpId), IoResult> = BTreeMap::new();
     let mut now = 0;
     let mut delivered = 0;
@@ -245,8 +249,10 @@ fn consume(store: &mut Store, partitions: &[(PartitionId, Offset)], members: usi
 
 fn check_costs(partitions: usize) {
     let (mut store, partitions) = filled(partitions);
-    let groups = [1, 4, 50].map(|members| consume(&mut store, &partitions, members));
-    let single = consume(&mut store, &partitions[1..2], 1);
+    let groups = [1, 4, 50].map(|members| consume(&mut store, &partitions, members, Device::default()));
+    let single = consume(&mut store, &partitions[1..2], 1, Device::default());
+    let stale = consume(&mut store, &partitions[1..2], 1, Device { is_stale: true, ..Device::default() });
+    assert!(stale.operations_per_megabyte > single.operations_per_megabyte, "the batches are read again");
 
     for cost in groups {
         assert!(cost.megabytes_per_second >= BYTES_PER_US * 70 / 100 && cost.start_ms <= 1_000, "{cost:?}");
