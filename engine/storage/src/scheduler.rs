@@ -43,6 +43,8 @@ const PIECE_TIME: Micros = Micros::from_millis(2);
 const CATCH_UP: Micros = Micros::from_millis(30);
 /// The number of waiting operations of a class from which the next piece is chosen.
 const LOOKAHEAD: usize = 16;
+/// Refused work counts as pending for this long.
+const REFUSAL_TIME: Micros = Micros::from_secs(1);
 /// The interval between a shard's reports to a device. One per commit would contend for its lock.
 const REPORT_INTERVAL: Micros = Micros::from_millis(10);
 
@@ -221,10 +223,10 @@ impl Scheduler {
         self.devices[self.journal_device].rates.spare.is_some()
     }
 
-    /// Returns whether optional work may start. If not, ask again within [`PERIOD`]: lasting demand starts a probe.
+    /// Returns whether optional work may start. If not, ask again within [`REFUSAL_TIME`]: lasting demand starts a probe.
     pub(crate) fn request_spare(&mut self, now: Instant) -> bool {
         let is_granted = self.has_spare() || !self.is_device_busy(now);
-        self.refused_until = if is_granted { now.min(self.refused_until) } else { now + PERIOD };
+        self.refused_until = if is_granted { now.min(self.refused_until) } else { now + REFUSAL_TIME };
         is_granted
     }
 
