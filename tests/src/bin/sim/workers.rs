@@ -245,7 +245,10 @@ pub(crate) fn run_all(
                         }
                         Err(message) => Outcome { violation: Some(message), report: Report::default() },
                     };
-                    if send.send((seed, outcome)).is_err() {
+
+                    // The outcome may end the run, which would then have to wait for a needless seed.
+                    let (handled, is_handled) = mpsc::channel();
+                    if send.send((seed, outcome, handled)).is_err() || is_handled.recv().is_err() {
                         break;
                     }
                 }
@@ -255,7 +258,7 @@ pub(crate) fn run_all(
         drop(send);
         let mut out_of_order = BTreeMap::new();
         let mut expected = seeds.start;
-        for (seed, outcome) in receive {
+        for (seed, outcome, handled) in receive {
             out_of_order.insert(seed, outcome);
             while let Some(outcome) = out_of_order.remove(&expected) {
                 if !should_stop.load(Ordering::Relaxed) && !on_outcome(expected, outcome) {
@@ -263,6 +266,7 @@ pub(crate) fn run_all(
                 }
                 expected += 1;
             }
+            handled.send(()).expect("the worker waits");
         }
     });
 }
