@@ -169,8 +169,8 @@ fn response_size_is_limited() {
     let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
     let id = host.open(1);
-    let keys = ["leader.replication.throttled.replicas"];
-    let long = "0:1,".repeat(8_000) + "0:1";
+    let keys = ["corelog.migration.source"];
+    let long = "x".repeat(32_000);
     host.create_topic("long", 1, &[(keys[0], &long)]);
     let fit = limits::DESCRIBED_BYTES_MAX / (long.len() + 100);
     let one = DescribeConfigsResource { configuration_keys: Some((&keys).into()), ..resource(TOPIC_RESOURCE, "long") };
