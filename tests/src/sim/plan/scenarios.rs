@@ -180,7 +180,11 @@ impl Scenario {
                 5,
                 1_500,
                 &[
+                    // The second follower gets records that the first lacks. The end of the stall then commits earlier
+                    // ones, of which neither learns, so the second diverges above a stale high watermark.
+                    (900, Target::Follower(0), Fault::StallDisk(ms(270))),
                     (1_000, Target::Leader, Fault::Partition(Target::Follower(0), Direction::Outbound, ms(400))),
+                    (1_130, Target::Leader, Fault::Partition(Target::Follower(1), Direction::Outbound, ms(270))),
                     (1_300, Target::Leader, restart(Killed, 700, 0)),
                 ],
             ),
