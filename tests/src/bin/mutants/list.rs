@@ -37,17 +37,23 @@ pub(crate) struct Mutant {
 }
 
 /// Each list of mutants, with the simulator's arguments for the plans that expose them.
-const LISTS: [(&[Mutant], &[&str]); 34] = [
+const LISTS: &[(&[Mutant], &[&str])] = &[
     (journal::MUTANTS, &[]),
+    (journal::BACKLOG_MUTANTS, &["--scenario", "backlog", "--nodes", "one"]),
     (log::MUTANTS, &[]),
+    (log::LOG_DIRS_MUTANTS, &["--scenario", "log-dirs"]),
+    (log::TIERING_MUTANTS, &["--scenario", "tiering", "--nodes", "one"]),
+    (log::BACKLOG_MUTANTS, &["--scenario", "backlog", "--nodes", "one"]),
     (log_dirs::MUTANTS, &["--scenario", "log-dirs"]),
     (backlog::MUTANTS, &["--scenario", "backlog", "--nodes", "one"]),
     (reads::MUTANTS, &["--cluster", "--scenario", "all-replicas-corrupt"]),
     (recovery::MUTANTS, &[]),
+    (recovery::BACKLOG_MUTANTS, &["--scenario", "backlog", "--nodes", "one"]),
     (scheduler::MUTANTS, &["--scenario", "limited-disk"]),
     (requests::MUTANTS, &[]),
     (producers::MUTANTS, &[]),
     (groups::MUTANTS, &[]),
+    (groups::TRANSACTIONS_MUTANTS, &["--scenario", "transactions", "--nodes", "one"]),
     (consumer_groups::MUTANTS, &["--cluster", "--scenario", "consumer-groups"]),
     (consumer_groups::STREAMS_MUTANTS, &["--cluster", "--scenario", "streams-groups"]),
     (replication::MUTANTS, &["--cluster"]),
@@ -56,6 +62,7 @@ const LISTS: [(&[Mutant], &[&str]); 34] = [
     (replication::DEAF_LEADER_MUTANTS, &["--cluster", "--scenario", "deaf-leader"]),
     (replication::COMPACTED_MOVE_MUTANTS, &["--cluster", "--scenario", "compacted-moves"]),
     (replication::FORCED_QUORUM_MUTANTS, &["--cluster", "--scenario", "forced-quorum"]),
+    (replication::REPEATED_FAILOVER_MUTANTS, &["--cluster", "--scenario", "repeated-failover"]),
     (healing::SHARD_MUTANTS, &["--scenario", "backlog", "--nodes", "one"]),
     (healing::DRAIN_MUTANTS, &["--cluster", "--scenario", "planned-moves"]),
     (healing::SICK_NODE_MUTANTS, &["--cluster", "--scenario", "sick-node"]),

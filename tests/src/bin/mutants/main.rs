@@ -9,6 +9,7 @@
 
 mod list;
 mod run;
+mod seeds;
 mod source;
 
 use std::path::PathBuf;
@@ -19,14 +20,18 @@ use clap::Parser;
 
 use list::Mutant;
 use run::{Simulator, Violation};
+use seeds::Seeds;
 
 /// Check that the simulator catches deliberate bugs in the broker
 #[derive(Parser)]
 #[command(name = "mutants", version)]
 struct Options {
-    /// Maximum number of seeds per mutant
+    /// Maximum number of seeds for a mutant that its recorded seed does not catch
     #[arg(long, value_name = "N", default_value_t = 200)]
     seeds: u64,
+    /// Record the seeds that catch the mutants in seeds.txt
+    #[arg(long)]
+    record: bool,
     /// Run only these mutants
     #[arg(long, value_name = "NAMES", value_delimiter = ',')]
     only: Vec<String>,
@@ -60,6 +65,7 @@ fn check(options: &Options) -> Result<bool, String> {
         return Err(format!("unknown mutant: {unknown}"));
     }
     let jobs = options.jobs.unwrap_or_else(|| std::thread::available_parallelism().map_or(1, usize::from));
+    let mut recorded = Seeds::load()?;
     let began = Instant::now();
     let target = target()?;
     let copy = target.join("mutants");
@@ -71,13 +77,22 @@ fn check(options: &Options) -> Result<bool, String> {
             && (!options.cluster || mutant.needs_cluster())
     };
     let chosen: Vec<_> = (1..).zip(&mutants).filter(|(_, mutant)| is_chosen(mutant)).collect();
-    let results = run::all(&simulator, chosen, options.seeds, jobs)?;
-    println!("| mutant | bug | caught after | violation |\n|---|---|---|---|");
+    let results = run::all(&simulator, chosen, &recorded, options.seeds, jobs)?;
+    println!("| mutant | bug | seed | violation |\n|---|---|---|---|");
     for (mutant, found) in &results {
         println!("{}", row(mutant, found.as_ref(), options.seeds));
     }
     let missed = results.iter().filter(|(_, found)| found.is_none()).count();
     println!("\n{} of {} mutants caught in {} s", results.len() - missed, results.len(), began.elapsed().as_secs());
+
+    if options.record {
+        for (mutant, found) in &results {
+            if let Some(found) = found {
+                recorded.set(mutant.name, found.seed);
+            }
+        }
+        recorded.save(&mutants)?;
+    }
     Ok(missed == 0)
 }
 
@@ -89,10 +104,9 @@ fn target() -> Result<PathBuf, String> {
 }
 
 fn row(mutant: &Mutant, found: Option<&Violation>, seeds: u64) -> String {
-    let (after, message) = match found {
-        Some(Violation { seed: 1, message }) => ("1 seed".to_owned(), message.replace('|', "\\|")),
-        Some(Violation { seed, message }) => (format!("{seed} seeds"), message.replace('|', "\\|")),
+    let (seed, message) = match found {
+        Some(Violation { seed, message }) => (seed.to_string(), message.replace('|', "\\|")),
         None => (format!("**survived {seeds} seeds**"), String::new()),
     };
-    format!("| `{}` | {} | {after} | {message} |", mutant.name, mutant.breaks)
+    format!("| `{}` | {} | {seed} | {message} |", mutant.name, mutant.breaks)
 }

@@ -1,18 +1,24 @@
 //! Builds and runs the mutated simulator.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::mpsc;
+use std::sync::{Mutex, mpsc};
 
 use super::list::Mutant;
+use super::seeds::Seeds;
 use super::source::{BINARY, VARIABLE};
 
 /// The longest message in the table, in characters.
 const MESSAGE_MAX: usize = 150;
 
-/// Path of the simulator binary that contains all mutants.
-pub(crate) struct Simulator(PathBuf);
+/// The simulator that contains all mutants.
+pub(crate) struct Simulator {
+    binary: PathBuf,
+    /// The plans and seeds that have passed without a mutant.
+    passed: Mutex<BTreeSet<(&'static [&'static str], u64)>>,
+}
 
 /// The first violation of a run.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,24 +41,36 @@ impl Simulator {
             .current_dir(copy)
             .output()
             .map_err(|error| format!("failed to run cargo: {error}"))?;
-        match output.status.success() {
-            true => {
-                Ok(Self(target.join(if matches!(profile, "dev" | "test") { "debug" } else { profile }).join(BINARY)))
-            }
-            false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
+        if !output.status.success() {
+            return Err(String::from_utf8_lossy(&output.stderr).into_owned());
         }
+        let directory = if matches!(profile, "dev" | "test") { "debug" } else { profile };
+        Ok(Self { binary: target.join(directory).join(BINARY), passed: Mutex::default() })
     }
 
-    /// Returns the first violation that mutant `number` causes.
+    /// Returns a violation that mutant `number` causes, with its recorded seed or else with one of the first `seeds`.
     ///
     /// # Errors
     /// The simulator could not be run, or that seed also fails without the mutant.
-    fn catch(&self, number: usize, plans: &[&str], seeds: u64) -> Result<Option<Violation>, String> {
-        let Some(found) = self.run(number, plans, 1, seeds)? else { return Ok(None) };
-        match self.run(0, plans, found.seed, 1)? {
-            None => Ok(Some(found)),
-            Some(Violation { seed, message }) => Err(format!("baseline {plans:?} failed at seed {seed}: {message}")),
+    fn catch(&self, number: usize, mutant: &Mutant, recorded: &Seeds, seeds: u64) -> Result<Option<Violation>, String> {
+        let plans = mutant.plans();
+        let mut found = None;
+        if let Some(seed) = recorded.get(mutant.name) {
+            found = self.run(number, plans, seed, 1)?;
         }
+        if found.is_none() {
+            found = self.run(number, plans, 1, seeds)?;
+        }
+        let Some(found) = found else { return Ok(None) };
+
+        let passed = || self.passed.lock().expect("no thread has panicked");
+        if !passed().contains(&(plans, found.seed)) {
+            if let Some(Violation { seed, message }) = self.run(0, plans, found.seed, 1)? {
+                return Err(format!("baseline {plans:?} failed at seed {seed}: {message}"));
+            }
+            passed().insert((plans, found.seed));
+        }
+        Ok(Some(found))
     }
 
     /// Runs seeds until the first violation, with mutant number `mutant` enabled (0 for none).
@@ -60,7 +78,7 @@ impl Simulator {
     /// # Errors
     /// The simulator could not be run.
     fn run(&self, mutant: usize, plans: &[&str], first_seed: u64, seeds: u64) -> Result<Option<Violation>, String> {
-        let output = Command::new(&self.0)
+        let output = Command::new(&self.binary)
             .args([
                 "--violations",
                 "1",
@@ -75,7 +93,7 @@ impl Simulator {
             .env(VARIABLE, mutant.to_string())
             .stderr(Stdio::piped())
             .output()
-            .map_err(|error| format!("failed to run {}: {error}", self.0.display()))?;
+            .map_err(|error| format!("failed to run {}: {error}", self.binary.display()))?;
         let stdout = String::from_utf8_lossy(&output.stdout);
         match (output.status.code(), first_violation(&stdout)) {
             (Some(0), None) => Ok(None),
@@ -97,6 +115,7 @@ impl Simulator {
 pub(crate) fn all<'a>(
     simulator: &Simulator,
     mutants: Vec<(usize, &'a Mutant)>,
+    recorded: &Seeds,
     seeds: u64,
     jobs: usize,
 ) -> Result<Vec<(&'a Mutant, Option<Violation>)>, String> {
@@ -110,7 +129,7 @@ pub(crate) fn all<'a>(
             let mutants = &mutants;
             scope.spawn(move || {
                 while let Some((number, mutant)) = mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let result = simulator.catch(*number, mutant.plans(), seeds);
+                    let result = simulator.catch(*number, mutant, recorded, seeds);
                     if send.send((*number, result)).is_err() {
                         break;
                     }

@@ -20,13 +20,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "if MUTANT { return Ok(()); } self.check_generation(member_id, instance_id, generation)?;",
     },
     Mutant {
-        name: "offset-lost-at-reload",
-        breaks: "coordinator loading skips the first record of each read",
-        file: LOADING,
-        original: "if Offset(record.offset) < from {",
-        mutated: "if Offset(record.offset) < from + i64::from(MUTANT) {",
-    },
-    Mutant {
         name: "heartbeat-ignored",
         breaks: "heartbeats do not renew the session of a member",
         file: "engine/coordinator/src/group/state/classic/members.rs",
@@ -43,3 +36,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
             let assignment = if MUTANT { &assignments[0].1 } else { assignment };",
     },
 ];
+
+pub(super) const TRANSACTIONS_MUTANTS: &[Mutant] = &[Mutant {
+    name: "offset-lost-at-reload",
+    breaks: "coordinator loading skips the first record of each read",
+    file: LOADING,
+    original: "if Offset(record.offset) < from {",
+    mutated: "if Offset(record.offset) < from + i64::from(MUTANT) {",
+}];

@@ -67,13 +67,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
             && next.incarnation >= at.incarnation",
     },
     Mutant {
-        name: "killed-writes-not-synced",
-        breaks: "recovery does not sync a killed process's journal writes",
-        file: "engine/storage/src/journal/start.rs",
-        original: "for open in self.files.iter().flatten() {",
-        mutated: "for open in self.files.iter().flatten().take(if MUTANT { 0 } else { usize::MAX }) {",
-    },
-    Mutant {
         name: "recycled-before-checkpoint",
         breaks: "journal files are released before the checkpoint is durable",
         file: WRITE_BACK,
@@ -97,3 +90,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "&& (MUTANT || carried_sequence <= cx.journal.durable_sequence())",
     },
 ];
+
+pub(super) const BACKLOG_MUTANTS: &[Mutant] = &[Mutant {
+    name: "killed-writes-not-synced",
+    breaks: "recovery does not sync a killed process's journal writes",
+    file: "engine/storage/src/journal/start.rs",
+    original: "for open in self.files.iter().flatten() {",
+    mutated: "for open in self.files.iter().flatten().take(if MUTANT { 0 } else { usize::MAX }) {",
+}];

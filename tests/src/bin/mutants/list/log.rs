@@ -71,13 +71,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "producers: (if MUTANT { &partition.producers } else { &partition.flushed_producers }).iter()",
     },
     Mutant {
-        name: "index-entries-twice",
-        breaks: "replay duplicates time index entries",
-        file: "engine/storage/src/log/index.rs",
-        original: "files.times.iter().take_while(|e| is_before(e))",
-        mutated: "files.times.iter().take_while(|e| MUTANT || is_before(e))",
-    },
-    Mutant {
         name: "dirty-bytes-evicted",
         breaks: "log tail memory is evicted before write-back",
         file: "engine/storage/src/log/tail.rs",
@@ -90,13 +83,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         file: PARTITION,
         original: "if !reached.is_reached(AckPoint::of(batch.sequence, batch.level)) {",
         mutated: "if !MUTANT && !reached.is_reached(AckPoint::of(batch.sequence, batch.level)) {",
-    },
-    Mutant {
-        name: "log-start-not-durable",
-        breaks: "the log start offset advances before it is durable",
-        file: "engine/storage/src/retention.rs",
-        original: "|(sequence, ..)| *sequence <= durable",
-        mutated: "|(sequence, ..)| MUTANT || *sequence <= durable",
     },
     Mutant {
         name: "start-segment-deleted",
@@ -120,11 +106,28 @@ pub(super) const MUTANTS: &[Mutant] = &[
         original: "keep_header: p.producers.is_last_batch(batch) ||",
         mutated: "keep_header: !MUTANT && p.producers.is_last_batch(batch) ||",
     },
-    Mutant {
-        name: "read-past-written-end",
-        breaks: "a timestamp lookup reads beyond the written part of a segment",
-        file: "engine/storage/src/read.rs",
-        original: "let offset = position.min(on_disk) / block * block;",
-        mutated: "let offset = (if MUTANT { position } else { position.min(on_disk) }) / block * block;",
-    },
 ];
+
+pub(super) const LOG_DIRS_MUTANTS: &[Mutant] = &[Mutant {
+    name: "index-entries-twice",
+    breaks: "replay duplicates time index entries",
+    file: "engine/storage/src/log/index.rs",
+    original: "files.times.iter().take_while(|e| is_before(e))",
+    mutated: "files.times.iter().take_while(|e| MUTANT || is_before(e))",
+}];
+
+pub(super) const TIERING_MUTANTS: &[Mutant] = &[Mutant {
+    name: "log-start-not-durable",
+    breaks: "the log start offset advances before it is durable",
+    file: "engine/storage/src/retention.rs",
+    original: "|(sequence, ..)| *sequence <= durable",
+    mutated: "|(sequence, ..)| MUTANT || *sequence <= durable",
+}];
+
+pub(super) const BACKLOG_MUTANTS: &[Mutant] = &[Mutant {
+    name: "read-past-written-end",
+    breaks: "a timestamp lookup reads beyond the written part of a segment",
+    file: "engine/storage/src/read.rs",
+    original: "let offset = position.min(on_disk) / block * block;",
+    mutated: "let offset = (if MUTANT { position } else { position.min(on_disk) }) / block * block;",
+}];

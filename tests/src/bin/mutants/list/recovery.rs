@@ -36,13 +36,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
                   EntryKind::SparseRecords | EntryKind::Records | EntryKind::CarriedRecords => {",
     },
     Mutant {
-        name: "leader-epoch-not-raised",
-        breaks: "unclean recovery does not bump leader epochs",
-        file: "engine/shard/src/recovery/metadata_log.rs",
-        original: "broker.registration(self.previous_shutdown(metadata, config))",
-        mutated: "broker.registration(if MUTANT { PreviousShutdown::Clean } else { self.previous_shutdown(metadata, config) })",
-    },
-    Mutant {
         name: "metadata-not-durable",
         breaks: "metadata is committed before it is durable",
         file: METADATA,
@@ -55,6 +48,16 @@ pub(super) const MUTANTS: &[Mutant] = &[
         file: METADATA,
         original: "self.unapplied.push_back(entry);",
         mutated: "if !MUTANT { self.unapplied.push_back(entry); }",
+    },
+];
+
+pub(super) const BACKLOG_MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "leader-epoch-not-raised",
+        breaks: "unclean recovery does not bump leader epochs",
+        file: "engine/shard/src/recovery/metadata_log.rs",
+        original: "broker.registration(self.previous_shutdown(metadata, config))",
+        mutated: "broker.registration(if MUTANT { PreviousShutdown::Clean } else { self.previous_shutdown(metadata, config) })",
     },
     Mutant {
         name: "superblock-first",

@@ -99,27 +99,12 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "match if MUTANT && offset <= log.log_end() { None } else { find_divergence(log, last_epoch, offset) } {",
     },
     Mutant {
-        name: "compaction-overtakes-follower",
-        breaks: "compaction removes the tombstones and markers that a follower has yet to copy",
-        file: "engine/storage/src/log/compaction_state.rs",
-        original: "self.retained_from.is_none_or(",
-        mutated: "MUTANT || self.retained_from.is_none_or(",
-    },
-    Mutant {
         name: "ack-before-follower-sync",
         breaks: "a follower acknowledges records that are not yet durable",
         file: FETCHER,
         original: "request.acks.push(Ack { stream, durable_end, log_start });",
         mutated: "let durable_end = if MUTANT { cx.logs.log_end_offset(id) } else { durable_end };
             request.acks.push(Ack { stream, durable_end, log_start });",
-    },
-    Mutant {
-        name: "truncation-to-watermark",
-        breaks: "a diverged follower truncates to its high watermark (KIP-101)",
-        file: FETCHER,
-        original: "cx.actions.push(Action::Mark(Mark::DivergedLogTruncated));",
-        mutated: "let end = if MUTANT { high_watermark(log) } else { end };
-            cx.actions.push(Action::Mark(Mark::DivergedLogTruncated));",
     },
     Mutant {
         name: "follower-commits-log-end",
@@ -277,13 +262,22 @@ pub(super) const DEAF_LEADER_MUTANTS: &[Mutant] = &[Mutant {
 }];
 
 /// Bugs that show only if a leader has copied a compacted log, and has not compacted it since.
-pub(super) const COMPACTED_MOVE_MUTANTS: &[Mutant] = &[Mutant {
-    name: "copied-gaps-ignored",
-    breaks: "a leader that has copied a compacted log trusts its epoch start offsets, and keeps a diverged follower",
-    file: LEADER,
-    original: "offset >= log.compaction().compacted_end",
-    mutated: "offset >= (if MUTANT { log.compaction().first_dirty } else { log.compaction().compacted_end })",
-}];
+pub(super) const COMPACTED_MOVE_MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "copied-gaps-ignored",
+        breaks: "a leader that has copied a compacted log trusts its epoch start offsets, and keeps a diverged follower",
+        file: LEADER,
+        original: "offset >= log.compaction().compacted_end",
+        mutated: "offset >= (if MUTANT { log.compaction().first_dirty } else { log.compaction().compacted_end })",
+    },
+    Mutant {
+        name: "compaction-overtakes-follower",
+        breaks: "compaction removes the tombstones and markers that a follower has yet to copy",
+        file: "engine/storage/src/log/compaction_state.rs",
+        original: "self.retained_from.is_none_or(",
+        mutated: "MUTANT || self.retained_from.is_none_or(",
+    },
+];
 
 /// Bugs that show only if the metadata goes back in time.
 pub(super) const FORCED_QUORUM_MUTANTS: &[Mutant] = &[Mutant {
@@ -292,4 +286,13 @@ pub(super) const FORCED_QUORUM_MUTANTS: &[Mutant] = &[Mutant {
     file: "replication/metadata/src/quorum.rs",
     original: "if applied.diverges_from(&image) && !is_loss_accepted {",
     mutated: "if applied.diverges_from(&image) && !is_loss_accepted && !MUTANT {",
+}];
+
+pub(super) const REPEATED_FAILOVER_MUTANTS: &[Mutant] = &[Mutant {
+    name: "truncation-to-watermark",
+    breaks: "a diverged follower truncates to its high watermark (KIP-101)",
+    file: FETCHER,
+    original: "cx.actions.push(Action::Mark(Mark::DivergedLogTruncated));",
+    mutated: "let end = if MUTANT { high_watermark(log) } else { end };
+            cx.actions.push(Action::Mark(Mark::DivergedLogTruncated));",
 }];

@@ -89,22 +89,13 @@ pub(super) const MUTANTS: &[Mutant] = &[
     },
 ];
 
-pub(super) const CLUSTER_MUTANTS: &[Mutant] = &[
-    Mutant {
-        name: "producers-not-restored",
-        breaks: "a replica that starts from the store has no producer state",
-        file: "engine/storage/src/truncation.rs",
-        original: "job.producers = producers;",
-        mutated: "if !MUTANT { job.producers = producers; }",
-    },
-    Mutant {
-        name: "leader-behind-store",
-        breaks: "a leader that has lost uploaded records assigns their offsets again",
-        file: "engine/tiering/src/restore.rs",
-        original: "let end = Offset(remote.end()); if remote.state",
-        mutated: "let end = if MUTANT { Offset(0) } else { Offset(remote.end()) }; if remote.state",
-    },
-];
+pub(super) const CLUSTER_MUTANTS: &[Mutant] = &[Mutant {
+    name: "producers-not-restored",
+    breaks: "a replica that starts from the store has no producer state",
+    file: "engine/storage/src/truncation.rs",
+    original: "job.producers = producers;",
+    mutated: "if !MUTANT { job.producers = producers; }",
+}];
 
 /// The behaviour of release 0.3.0 after operator actions.
 pub(super) const COPY_MUTANTS: &[Mutant] = &[
@@ -135,6 +126,13 @@ pub(super) const COPY_MUTANTS: &[Mutant] = &[
         file: "engine/tiering/src/backup.rs",
         original: "|other| topic.continues(other)",
         mutated: "|other| MUTANT || topic.continues(other)",
+    },
+    Mutant {
+        name: "leader-behind-store",
+        breaks: "a leader that has lost uploaded records assigns their offsets again",
+        file: "engine/tiering/src/restore.rs",
+        original: "let end = Offset(remote.end()); if remote.state",
+        mutated: "let end = if MUTANT { Offset(0) } else { Offset(remote.end()) }; if remote.state",
     },
 ];
 
