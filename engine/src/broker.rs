@@ -758,7 +758,7 @@ fn recover(
             DirectDisk::open(directory).and_then(|disk| disk.with_log_dirs(count, options.config.log_dirs.offline));
         let mut disk = disk.map_err(unusable)?;
         start.now = clock::now();
-        let mut config = options.config.clone();
+        let config = options.config.clone();
         match recovery::start_node(&mut disk, config, &start) {
             Ok((shards, report)) => {
                 if report.offline_log_dirs != options.config.log_dirs.offline {

@@ -56,7 +56,7 @@ impl Erasure {
     pub(super) fn poll(&mut self, now: Instant, generation: u64, cx: &mut WriteBackContext<'_>) -> bool {
         if cx.partitions.has_deleted_records {
             cx.partitions.has_deleted_records = false;
-            self.add_deletion(now, cx.journal.newest_ordinal().map_or(0, |newest| newest + 1));
+            self.add_deletion(now, cx.journal.next_ordinal());
         }
         self.check_at.take_if(|at| *at <= now).is_some() && !cx.slots.is_stopping && self.check(now, generation, cx)
     }

@@ -48,6 +48,7 @@ const DIR_RETRY_DELAY: Micros = Micros::from_millis(10);
 
 /// The effect of a write on its log.
 #[derive(Debug)]
+#[expect(clippy::large_enum_variant, reason = "most writes are flushes")]
 enum Change {
     /// Moves the flush point, and writes this many offset and time index entries.
     Flush { plan: WriteBackPlan, indexed: (usize, usize), deferred: Option<JournaledSpan> },

@@ -624,6 +624,99 @@ fn quiet_partitions_do_not_keep_journal_files() {
     }
 }
 
+/// The number of batches in [`merged`].
+const MERGED: i64 = 160;
+
+/// Returns a store after a shutdown, whose partition 0 has had a span for each of its [`MERGED`] batches.
+fn merged() -> Store {
+    let mut store = Store::with_config(deferring(JOURNAL_FILE_BYTES, 2 << 20), 0, 1 << 20, false);
+    for _ in 0..MERGED {
+        store.commit(0, 1);
+        store.commit(2, 13);
+        store.logs.request_checkpoint();
+        store.run_until_idle();
+    }
+    store.stop();
+    store
+}
+
+#[test]
+fn merged_spans_are_read_and_copied_from_either_copy_of_their_nodes() {
+    let stopped = merged();
+    let spans = stopped.logs.partition(stopped.id(0)).backlog().spans();
+    assert!(spans.len() < 32 && spans.iter().any(|span| span.level > 1), "{spans:?}");
+
+    // Pair the copies of each node by their checksum.
+    let mut nodes = std::collections::BTreeMap::<_, Vec<_>>::new();
+    for path in stopped.disk.paths().into_iter().filter(|path| !path.starts_with("metadata")) {
+        for part in inspect(&stopped.disk.bytes(&path).unwrap_or_default(), BLOCK) {
+            if let Part::Entry(at, header) = part
+                && header.kind == EntryKind::Extents
+                && header.partition < 0
+            {
+                nodes.entry(header.payload_crc).or_default().push((path.clone(), at as usize));
+            }
+        }
+    }
+    nodes.retain(|_, copies| copies.len() == 2);
+    assert!(nodes.len() > 30 && nodes.values().all(|copies| copies[0].0 != copies[1].0));
+
+    let mut disk = stopped.disk.restart(0);
+    for (number, copies) in nodes.values().enumerate() {
+        let (path, at) = &copies[number % 2];
+        disk.corrupt(path, |bytes| bytes[*at] ^= 1);
+    }
+
+    let mut store = stopped.reopen(disk).unwrap();
+    assert_eq!(store.offsets(0), Vec::from_iter(0..MERGED));
+    store.logs.begin_log_start(store.id(2), Offset(13 * MERGED));
+    store.logs.set_backlog_limit(0);
+    let mut number = 0;
+    store.drain(|store| {
+        number += 1;
+        if number % by_tier(997, 397, 17) == 0 {
+            assert_eq!(store.crash(number).offsets(0), Vec::from_iter(0..MERGED), "step {number}");
+        }
+    });
+    store.stop();
+    assert!(store.segment_files() == Vec::from_iter((0..MERGED).flat_map(batch)));
+}
+
+#[test]
+fn deleted_records_leave_the_disk_within_five_minutes() {
+    let secret = build(0, LeaderEpoch(0), FIRST_TIMESTAMP - 1, 500, None);
+    let has_secret = |disk: &FaultDisk| {
+        let mut files = disk.paths().into_iter().filter_map(|path| disk.bytes(&path));
+        files.any(|bytes| bytes.windows(61).any(|window| *window == secret[..61]))
+    };
+
+    // A backlog that is never copied stands for a device without spare bandwidth.
+    for (policy, has_deadline) in
+        [(WriteBackPolicy::Spare, false), (WriteBackPolicy::Required, false), (WriteBackPolicy::Required, true)]
+    {
+        for restarts in [false, true] {
+            let mut config = config(JOURNAL_FILE_BYTES, 1 << 20);
+            config.write_back = policy;
+            config.journal.erase_deadline = has_deadline.then_some(Micros::from_secs(300));
+            let mut store = Store::with_config(config, 0, 200_000, false);
+            store.append_batch(2, &secret);
+            store.commit(0, 8);
+            store.logs.begin_log_start(store.id(2), Offset(1));
+            store.run_until_idle();
+            if restarts {
+                store = store.restart();
+            }
+            assert!(has_secret(&store.disk));
+
+            (0..300).for_each(|_| store.run_for_a_second());
+            let remains = policy == WriteBackPolicy::Required && !has_deadline;
+            let found = (has_secret(&store.disk.restart(0)), store.logs.stats().unerased_seconds > 0);
+            assert_eq!(found, (remains, remains), "{policy:?}, deadline {has_deadline}, restart {restarts}");
+            assert_eq!(store.restart().offsets(0), Vec::from_iter(0..8));
+        }
+    }
+}
+
 /// Returns a store with the settings of the fixtures.
 fn fixture_store() -> Store {
     Store::with_config(deferring(96 << 10, 16 << 20), 0, 48 << 10, false)
