@@ -378,6 +378,9 @@ fn corrupt_list_or_files_of_a_span_lose_no_record() {
         }
         stopped.stop();
 
+        // The files of the spans that were already copied are gone.
+        let end = stopped.logs.partition(stopped.id(0)).written_point().offset + 10;
+
         // The first byte of a span's entry is in its list, and the last one in its files if it has any.
         for is_last_byte in [false, true] {
             let mut disk = stopped.disk.restart(0);
@@ -385,7 +388,7 @@ fn corrupt_list_or_files_of_a_span_lose_no_record() {
             for path in disk.paths().into_iter().filter(|path| is_journal(path)) {
                 for part in inspect(&disk.bytes(&path).unwrap(), BLOCK) {
                     let Part::Entry(at, header) = part else { continue };
-                    if header.kind == EntryKind::Extents && header.partition == 0 && header.base_offset < Offset(10) {
+                    if header.kind == EntryKind::Extents && header.partition == 0 && header.base_offset < end {
                         let flipped = at as usize + if is_last_byte { header.payload_len as usize - 1 } else { 0 };
                         disk.corrupt(&path, |bytes| bytes[flipped] ^= 1);
                         flips += 1;
@@ -574,7 +577,7 @@ fn truncation_cuts_the_backlog_instead_of_copying_it() {
     for end in [FILLED - 1, 50, stopped.logs.partition(stopped.id(0)).segments()[1].base_offset.0] {
         let mut store = stopped.restart();
         store.logs.truncate(store.id(0), Offset(end), &mut store.actions).unwrap();
-        store.run_until_idle();
+        while store.truncated.is_empty() && store.step() {}
         assert_eq!(store.truncated[&store.id(0)], Ok(Offset(end)));
         assert_eq!(store.logs.stats().backlog_written_bytes, 0);
 

@@ -4,6 +4,7 @@ use corelog_shard::recovery::recover_without_backlog;
 use corelog_storage::LogStore;
 
 use super::*;
+use crate::power_loss::backlog::EMFILE;
 
 fn count_files(disk: &FaultDisk, prefix: &str) -> usize {
     disk.paths().iter().filter(|path| path.starts_with(prefix)).count()
@@ -26,10 +27,19 @@ fn unlimited() -> BrokerConfig {
 
 impl Store {
     fn interleave(&mut self, count: i64) {
+        // Such small journal files have so much padding that the oldest would be copied.
+        self.disk.inject(Fault {
+            on: StepKind::Open,
+            path: ".log".to_owned(),
+            skip: 0,
+            times: u32::MAX,
+            errno: EMFILE,
+        });
         for _ in 0..count / 6 {
             (0..6).for_each(|_| self.append_next(0));
             self.commit(2, 6);
         }
+        self.disk.heal();
     }
 
     fn assert_has(&mut self, count: i64) {
