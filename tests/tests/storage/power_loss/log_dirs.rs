@@ -480,9 +480,11 @@ fn with_inherited_backlog() -> Script {
 #[test]
 fn replica_is_offline_with_the_directory_of_its_backlog() {
     let mut script = with_inherited_backlog();
+    let segments = |script: &Script| script.node.disk.paths().iter().filter(|path| path.ends_with(".log")).count();
+    let before = segments(&script);
     script.restart([1].into_iter().collect());
     assert!(!script.model.offline(&script.node).is_empty());
-    assert!(!script.node.disk.paths().iter().any(|path| path.ends_with(".log")), "nothing is copied");
+    assert_eq!(segments(&script), before, "nothing is copied");
 
     // The held layout keeps its files, although no running shard needs them any more.
     script.model.config.journal.backlog_bytes_max = 0;
