@@ -33,6 +33,7 @@ mod nearest;
 mod overrides;
 mod topic;
 
+pub use broker::DiskLimits;
 pub use broker::{
     AuthorizerConfig, BROKER_KEYS, BalancerMode, BrokerConfig, BrokerValues, CLUSTER_ID_KEY, CleanerConfig,
     ClusterConfig, ClusterIdConfig, ClusterIdError, ConnectionBounds, ControllerDefaults, Endpoint, FetchConfig,
@@ -43,7 +44,6 @@ pub use broker::{
     TlsRole, TlsSettings, TopicsConfig, TransactionsConfig, WriteBackPolicy, authenticates, broker_facts,
     broker_list_default, internal_replication_factors, is_ignored, is_tls_store_key, tolerates_unknown,
 };
-pub use broker::DiskLimits;
 pub use client_metrics::{ClientMetricsConfig, MatchField, client_metrics_list_default};
 pub use description::{
     ConfigDescription, ConfigSynonym, describe_broker, describe_client_metrics, describe_cluster, describe_group,

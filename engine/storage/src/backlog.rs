@@ -126,10 +126,7 @@ impl BacklogStatus {
 
 impl BacklogLimits {
     pub(crate) fn new(limits: &LogLimits) -> Self {
-        Self {
-            policy: limits.write_back,
-            bytes_max: limits.backlog_bytes_max,
-        }
+        Self { policy: limits.write_back, bytes_max: limits.backlog_bytes_max }
     }
 
     /// Compares the backlog with these limits and with the free disk space.
@@ -146,7 +143,9 @@ impl BacklogLimits {
         let is_short_of_space = disk.available < copy_space(journal) || !journal.can_grow();
         let may_grow = is_within_limits && !is_short_of_space;
 
-        let files_allowed = (accounts.bytes + (accounts.bytes / 4).min(disk.available / 2)) / journal.geometry().file_len + DEAD_FILES_MAX;
+        let files_allowed = (accounts.bytes + (accounts.bytes / 4).min(disk.available / 2))
+            / journal.geometry().file_len
+            + DEAD_FILES_MAX;
         let copy_percent = if may_grow || accounts.is_empty() {
             (files.saturating_sub(files_allowed) * COPY_PERCENT_PER_DEAD_FILE).min(COPY_PERCENT_MAX)
         } else {

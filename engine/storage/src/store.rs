@@ -432,7 +432,7 @@ impl LogStore {
             backlog_bytes: self.tails.backlog().bytes(),
             backlog_files: journal.backlog_files() as u64,
             backlog_written_bytes: self.write_back.copied_bytes(),
- unerased_seconds: self.write_back.unerased_age().as_millis() / 1_000,
+            unerased_seconds: self.write_back.unerased_age().as_millis() / 1_000,
             backlog_read_bytes: self.reads.backlog_bytes(),
             journal_unwritten_bytes: journal.unwritten_bytes() as u64,
             is_disk_full: self.disk.is_full(),

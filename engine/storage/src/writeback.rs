@@ -245,10 +245,7 @@ impl WriteBack {
         } else if self.is_flushing() && self.writer.backlog.running > 0 {
             copy_percent = copy_percent.max(BLOCKING_COPY_PERCENT);
         }
-        Demand {
-            copy_percent,
-            is_urgent: blocks_appends || lacks_memory || lacks_files,
-        }
+        Demand { copy_percent, is_urgent: blocks_appends || lacks_memory || lacks_files }
     }
 
     /// Records that a partition has an entry in the journal file with this ordinal.
@@ -465,7 +462,8 @@ impl WriteBack {
         // Once there is a backlog, even the guaranteed share would be taken from producers.
         let is_saturated = !cx.tails.backlog().is_empty() && !cx.io.scheduler.has_spare();
         // This leaves time for the writes that have started.
-        let is_behind = cx.tails.dirty_bytes() > self.dirty_trigger / 2 * 3 || self.demand(cx.journal, cx.tails).is_urgent;
+        let is_behind =
+            cx.tails.dirty_bytes() > self.dirty_trigger / 2 * 3 || self.demand(cx.journal, cx.tails).is_urgent;
         if is_saturated || is_behind { Writing::Deferred } else { Writing::Paced }
     }
 
@@ -579,4 +577,3 @@ fn pass_bytes(tail_bytes: usize, checkpoint_len: usize) -> u64 {
     // The rest of the dirty limit takes the appends while the pass runs.
     (PASS_CHECKPOINTS * checkpoint_len as u64).clamp(usual, tail_bytes / 3)
 }
-

@@ -396,7 +396,7 @@ impl Default for BrokerConfig {
                 file_bytes: 1,
                 files_max: 0,
                 backlog_bytes_max: u64::MAX,
-erase_deadline: None,
+                erase_deadline: None,
                 shrink_delay: Micros(0),
                 metadata_file_bytes: 0,
                 metadata_files_max: METADATA_FILES_MAX,

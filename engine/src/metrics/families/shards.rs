@@ -148,9 +148,11 @@ const GAUGES: &[ShardFamily] = &[
     ("corelog_shard_backlog_files", "Journal files that are kept only for the backlog.", |reactor| {
         reactor.shard.logs.backlog_files
     }),
-    ("corelog_shard_unerased_seconds", "Age of the oldest deletion whose records may remain in the journal.", |reactor| {
- reactor.shard.logs.unerased_seconds
- }),
+    (
+        "corelog_shard_unerased_seconds",
+        "Age of the oldest deletion whose records may remain in the journal.",
+        |reactor| reactor.shard.logs.unerased_seconds,
+    ),
     ("corelog_shard_dirty_bytes", "Bytes awaiting write-back to segments.", |reactor| reactor.shard.logs.dirty_bytes),
     ("corelog_shard_write_back_jobs", "Write-back, checkpoint and deletion jobs in flight.", |reactor| {
         reactor.shard.logs.write_back_jobs

@@ -316,7 +316,9 @@ impl Round {
                 Content::Batch | Content::Fragment | Content::LastFragment => {
                     progress.store(wanted.at, payload, self.block);
                 }
-                Content::List if is_intact && !self.has_nodes => progress.handle_node(wanted.at as usize, payload, self.mode),
+                Content::List if is_intact && !self.has_nodes => {
+                    progress.handle_node(wanted.at as usize, payload, self.mode)
+                }
                 Content::List if is_intact => progress.lists[wanted.at as usize] = Extent::decode_list(payload),
                 Content::Files if is_intact => progress.files.merge(SpanFiles::decode(payload).unwrap_or_default()),
                 Content::List | Content::Files => {}
@@ -553,7 +555,15 @@ impl Progress {
         let mut buffer = self.buffer.take()?;
         buffer.pad_with_zeros_to(self.len);
         let Self { request, requested, files, has_all_files, is_intact, error, .. } = self;
-        Some(RangeData { requested, spans: request.spans, bytes: buffer.freeze(), files, has_all_files, is_intact, error })
+        Some(RangeData {
+            requested,
+            spans: request.spans,
+            bytes: buffer.freeze(),
+            files,
+            has_all_files,
+            is_intact,
+            error,
+        })
     }
 }
 

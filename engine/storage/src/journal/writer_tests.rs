@@ -52,7 +52,8 @@ impl Fixture {
             secret: None,
             dir: "shard-0".to_string(),
         };
-        let ring = Ring::new(geometry.clone(), slots, VecDeque::new(), 1..1);
+        let archiver = super::archiver::Archiver::new(Default::default(), geometry.id, Default::default());
+        let ring = Ring::new(geometry.clone(), slots, Default::default(), VecDeque::new(), 1, archiver);
         let origin = StartState {
             incarnation: 1,
             end: 0,

@@ -219,7 +219,7 @@ impl ReadJob {
         let mut request = RangeRequest::for_fetch(backlog, self.segment, position..position + len.max(1), spans_max);
         let len_max = self.pool.map_or(len, |member| member.max_bytes as u64);
         request.range.end = position + len_max.max(1);
- request
+        request
     }
 }
 

@@ -83,7 +83,11 @@ impl Checkpointer {
     ///
     /// # Errors
     /// The checkpoint was not written.
-    pub(super) fn handle_completion(&mut self, result: IoResult, cx: &mut WriteBackContext<'_>) -> Result<u64, IoError> {
+    pub(super) fn handle_completion(
+        &mut self,
+        result: IoResult,
+        cx: &mut WriteBackContext<'_>,
+    ) -> Result<u64, IoError> {
         let (first_ordinal, opened) = self.writing.take().expect("a checkpoint is in flight");
         result.inspect_err(|_| cx.io.close(opened))?;
 

@@ -201,7 +201,8 @@ impl Copier {
         }
 
         // Further spans would take space without freeing the oldest file any sooner.
-        let share = if conditions.status.is_short_of_space { 0 } else { conditions.round_bytes / candidates.len() as u64 };
+        let share =
+            if conditions.status.is_short_of_space { 0 } else { conditions.round_bytes / candidates.len() as u64 };
 
         let mut bytes = 0;
         let mut list_bytes = 0;

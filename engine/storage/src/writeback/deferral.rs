@@ -43,56 +43,54 @@ pub(super) fn batches_max(journal: &Journal) -> usize {
     SPAN_BATCHES_MAX.min(journal.geometry().whole_batch_max() / 2 / EXTENT_LEN_MAX)
 }
 
-    /// Journals the extents of `plan`, and the small files that it would write.
-    pub(super) fn defer(
-        log: &PartitionLog,
-        plan: &WriteBackPlan,
-        journal: &mut Journal,
-    ) -> Result<JournaledSpan, DeferError> {
-        let (list, first_ordinal) = log.extent_list(plan);
+/// Journals the extents of `plan`, and the small files that it would write.
+pub(super) fn defer(
+    log: &PartitionLog,
+    plan: &WriteBackPlan,
+    journal: &mut Journal,
+) -> Result<JournaledSpan, DeferError> {
+    let (list, first_ordinal) = log.extent_list(plan);
 
-        let geometry = journal.geometry();
-        let Some(room) = geometry.whole_batch_max().checked_sub(list.len() + TRAILER_LEN) else {
-            return Err(DeferError::ListTooLarge);
-        };
+    let geometry = journal.geometry();
+    let Some(room) = geometry.whole_batch_max().checked_sub(list.len() + TRAILER_LEN) else {
+        return Err(DeferError::ListTooLarge);
+    };
 
-        let bytes_max = room.min(FILES_BYTES_MAX) / 2;
-        let mut files = SpanFiles::default();
-        let has_snapshot = plan.from == 0 && defer_snapshot(log, bytes_max, &mut files);
-        let has_indexes = plan.seal.is_some() && defer_indexes(log, bytes_max, &mut files);
-        let files = if has_snapshot || has_indexes { files.encode() } else { Vec::new() };
-        if !has_room_for_list(journal, list.len() + files.len()) {
-            return Err(DeferError::JournalFull);
-        }
-
-        let offset = log.flushed.offset;
-        let checksum = crc32c::crc32c(&list);
-        let entry = NewEntry {
-            kind: EntryKind::Extents,
-            level: Durability::Fsync,
-            topic_id: log.topic_id().0,
-            partition: log.index(),
-            leader_epoch: log.leader_epoch(),
-            base_offset: offset,
-            last_offset: offset,
-            segment_base_offset: plan.segment,
-            payload_crc: crc32c::crc32c_append(checksum, &files),
-        };
-        let location = journal.append(entry, &[&list, &files]);
-
-
-        let len = list.len() as u32;
-        let list =
-            Extent { ordinal: location.ordinal, position: location.position, len, checksum, content: Content::List };
-        let span = Span {
-            has_snapshot,
-            has_indexes,
-            files_len: files.len() as u32,
-            files_checksum: crc32c::crc32c(&files),
-            ..log.span_of(plan, journal.id(), first_ordinal, list)
-        };
-        Ok(JournaledSpan { span, sequence: location.sequence })
+    let bytes_max = room.min(FILES_BYTES_MAX) / 2;
+    let mut files = SpanFiles::default();
+    let has_snapshot = plan.from == 0 && defer_snapshot(log, bytes_max, &mut files);
+    let has_indexes = plan.seal.is_some() && defer_indexes(log, bytes_max, &mut files);
+    let files = if has_snapshot || has_indexes { files.encode() } else { Vec::new() };
+    if !has_room_for_list(journal, list.len() + files.len()) {
+        return Err(DeferError::JournalFull);
     }
+
+    let offset = log.flushed.offset;
+    let checksum = crc32c::crc32c(&list);
+    let entry = NewEntry {
+        kind: EntryKind::Extents,
+        level: Durability::Fsync,
+        topic_id: log.topic_id().0,
+        partition: log.index(),
+        leader_epoch: log.leader_epoch(),
+        base_offset: offset,
+        last_offset: offset,
+        segment_base_offset: plan.segment,
+        payload_crc: crc32c::crc32c_append(checksum, &files),
+    };
+    let location = journal.append(entry, &[&list, &files]);
+
+    let len = list.len() as u32;
+    let list = Extent { ordinal: location.ordinal, position: location.position, len, checksum, content: Content::List };
+    let span = Span {
+        has_snapshot,
+        has_indexes,
+        files_len: files.len() as u32,
+        files_checksum: crc32c::crc32c(&files),
+        ..log.span_of(plan, journal.id(), first_ordinal, list)
+    };
+    Ok(JournaledSpan { span, sequence: location.sequence })
+}
 
 /// Adds the producer snapshot at the flush point to `files`, unless it exceeds `bytes_max`. Returns false if it does.
 fn defer_snapshot(log: &PartitionLog, bytes_max: usize, files: &mut SpanFiles) -> bool {

@@ -112,7 +112,12 @@ pub(super) struct Pass {
 
 impl Pass {
     /// Begins a pass that frees the memory for an append of `blocked_bytes`. If it `keeps_files`, it leaves the last few.
-    pub(super) fn new(logs: &JournaledLogs, keeps_files: bool, blocked_bytes: usize, cx: &mut WriteBackContext<'_>) -> Self {
+    pub(super) fn new(
+        logs: &JournaledLogs,
+        keeps_files: bool,
+        blocked_bytes: usize,
+        cx: &mut WriteBackContext<'_>,
+    ) -> Self {
         // The last batch of a busy partition ends in a partial block, so it stays unflushed. With many partitions, most of
         // those are in the previous file, and carrying them would be a second write.
         let mut target = cx.journal.newest_ordinal().unwrap_or(0);
@@ -153,7 +158,13 @@ impl Pass {
     }
 
     /// Handles the end of a log's write. The pass goes on while more than `dirty_max` bytes are dirty.
-    pub(super) fn handle_write(&mut self, id: PartitionId, outcome: Outcome, dirty_max: u64, cx: &WriteBackContext<'_>) {
+    pub(super) fn handle_write(
+        &mut self,
+        id: PartitionId,
+        outcome: Outcome,
+        dirty_max: u64,
+        cx: &WriteBackContext<'_>,
+    ) {
         let Some(log) = cx.partitions.get(id) else { return };
         match outcome {
             Outcome::Interrupted => self.queue.push_front(id),
@@ -231,12 +242,7 @@ impl Pass {
     }
 
     /// Decides the next step for a partition.
-    fn choose_action(
-        &self,
-        log: &PartitionLog,
-        defers: bool,
-        cx: &WriteBackContext<'_>,
-    ) -> FlushAction {
+    fn choose_action(&self, log: &PartitionLog, defers: bool, cx: &WriteBackContext<'_>) -> FlushAction {
         if !is_writable(log, cx.removals) {
             return FlushAction::AwaitDirectory;
         }
@@ -289,37 +295,33 @@ impl Pass {
         }
     }
 
-/// Returns the journal space that carrying a partition's batches takes, or `None` if they cannot be carried.
-fn bytes_to_carry(&self,
-    log: &PartitionLog,
-    has_whole_blocks: bool,
-    journal: &Journal,
-) -> Option<u64> {
-    let geometry = journal.geometry();
-    let mut count = 0;
-    let mut bytes = 0;
-    for batch in log.unflushed() {
-        // A fragmented batch is never carried.
-        if batch.size as usize > geometry.whole_batch_max() {
-            return None;
+    /// Returns the journal space that carrying a partition's batches takes, or `None` if they cannot be carried.
+    fn bytes_to_carry(&self, log: &PartitionLog, has_whole_blocks: bool, journal: &Journal) -> Option<u64> {
+        let geometry = journal.geometry();
+        let mut count = 0;
+        let mut bytes = 0;
+        for batch in log.unflushed() {
+            // A fragmented batch is never carried.
+            if batch.size as usize > geometry.whole_batch_max() {
+                return None;
+            }
+            if batch.ordinal < self.target {
+                count += 1;
+                bytes += u64::from(batch.size) + ENTRY_HEADER_LEN as u64;
+            }
         }
-        if batch.ordinal < self.target {
-            count += 1;
-            bytes += u64::from(batch.size) + ENTRY_HEADER_LEN as u64;
+
+        // Partial blocks cannot be written, so they get most of the carry budget.
+        let is_small = bytes <= SMALL_TAIL_BLOCKS * geometry.block as u64;
+        let mut budget = geometry.file_len / 4;
+        if !has_whole_blocks && is_small && journal.files_free() > 1 {
+            let freed_files = journal.oldest_ordinal().map_or(0, |oldest| self.target.saturating_sub(oldest));
+            budget = budget.max(freed_files * geometry.file_len / 2);
         }
-    }
 
-    // Partial blocks cannot be written, so they get most of the carry budget.
-    let is_small = bytes <= SMALL_TAIL_BLOCKS * geometry.block as u64;
-    let mut budget = geometry.file_len / 4;
-    if !has_whole_blocks && is_small && journal.files_free() > 1 {
-        let freed_files = journal.oldest_ordinal().map_or(0, |oldest| self.target.saturating_sub(oldest));
-        budget = budget.max(freed_files * geometry.file_len / 2);
+        let fits = self.carried_bytes + bytes <= budget && journal.has_reserve_for(count, bytes as usize);
+        fits.then_some(bytes)
     }
-
-    let fits = self.carried_bytes + bytes <= budget && journal.has_reserve_for(count, bytes as usize);
-    fits.then_some(bytes)
-}
 
     /// Appends a partition's unflushed batches in the files to be released to the journal again.
     fn carry(&mut self, id: PartitionId, logs: &mut JournaledLogs, cx: &mut WriteBackContext<'_>) {

@@ -243,9 +243,9 @@ impl SegmentWriter {
                 Destination::Backlog { has_snapshot: span.has_snapshot, has_indexes: span.has_indexes }
             }
             (None, Some(_)) => Destination::Segment { allocate: None },
-            (None, None) => {
-                Destination::Segment { allocate: preallocation(log, plan.from..plan.to, cx.disk.available, cx.io.block) }
-            }
+            (None, None) => Destination::Segment {
+                allocate: preallocation(log, plan.from..plan.to, cx.disk.available, cx.io.block),
+            },
         };
 
         let indexed = writes_index.then_some((offset_entries, time_entries));
@@ -283,7 +283,8 @@ impl SegmentWriter {
         // A copy may wait long for bandwidth, so it takes no slot from the other tasks.
         let log = &mut cx.partitions[id];
         let takes_slot = !change.is_copy() && !steps.is_empty();
-        let lock = if takes_slot { cx.slots.acquire(log, Holder::WriteBack) } else { log.lock.acquire(Holder::WriteBack) };
+        let lock =
+            if takes_slot { cx.slots.acquire(log, Holder::WriteBack) } else { log.lock.acquire(Holder::WriteBack) };
         let write = Write { lock, log_dir: log.log_dir, change };
 
         let source = self.source(&write.change);

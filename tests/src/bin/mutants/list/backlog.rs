@@ -4,7 +4,7 @@ use super::Mutant;
 
 const ACCOUNTS: &str = "engine/storage/src/backlog.rs";
 const CHECKPOINT: &str = "engine/storage/src/checkpoint.rs";
-const COPY: &str = "engine/storage/src/backlog/copy.rs";
+const COPY: &str = "engine/storage/src/writeback/writer.rs";
 const ARCHIVE: &str = "engine/storage/src/journal/archive.rs";
 const LOG: &str = "engine/storage/src/log/partition_log.rs";
 const READ: &str = "engine/storage/src/backlog/read.rs";
@@ -38,45 +38,44 @@ pub(super) const MUTANTS: &[Mutant] = &[
         breaks: "a span leaves the backlog before its bytes are durable",
         file: COPY,
         original: "let opened = opened_files(&steps);",
-        mutated: "let mut steps = steps;
-            if MUTANT { crate::writeback::steps::strip_syncs(&mut steps); }
+        mutated: "if MUTANT && write.change.is_copy() { strip_syncs(&mut steps); }
             let opened = opened_files(&steps);",
     },
     Mutant {
         name: "failed-copy-drops-spans",
         breaks: "a span leaves the backlog although its write has failed",
         file: COPY,
-        original: "log.has_partial_dir |= error.step > 0 && !log.has_dir;",
-        mutated: "log.has_partial_dir |= error.step > 0 && !log.has_dir;
-            if MUTANT { cx.tails.update(log, |log, _| log.backlog.drop_written(job.spans.len())); }",
+        original: "log.has_partial_dir |= outcome == Outcome::Interrupted && !log.has_dir;",
+        mutated: "log.has_partial_dir |= outcome == Outcome::Interrupted && !log.has_dir;
+            if MUTANT && write.change.is_copy() { cx.tails.update(log, |log, _| log.backlog.drop_written(1)); }",
     },
     Mutant {
         name: "copy-drops-next-span",
         breaks: "a copy also removes the span after those that it wrote",
         file: COPY,
-        original: "log.backlog.drop_written(job.spans.len())",
-        mutated: "log.backlog.drop_written(log.backlog.len().min(job.spans.len() + usize::from(MUTANT)))",
+        original: "log.backlog.drop_written(spans.len())",
+        mutated: "log.backlog.drop_written(log.backlog.len().min(spans.len() + usize::from(MUTANT)))",
     },
     Mutant {
         name: "copy-keeps-padding",
         breaks: "a copy does not shorten the segment that it seals",
-        file: COPY,
+        file: "engine/storage/src/writeback/steps.rs",
         original: "last.seals.then_some(u64::from(last.end))",
         mutated: "last.seals.then_some(u64::from(if MUTANT { last.to } else { last.end }))",
     },
     Mutant {
         name: "copy-omits-snapshot",
         breaks: "a deferred producer snapshot is never written",
-        file: COPY,
+        file: "engine/storage/src/writeback/steps.rs",
         original: "if !files.snapshot.is_empty() {",
         mutated: "if !files.snapshot.is_empty() && !MUTANT {",
     },
     Mutant {
         name: "copy-crosses-segments",
         breaks: "one write takes the spans of two segments",
-        file: COPY,
-        original: "if span.seals || range.end",
-        mutated: "if (span.seals && !MUTANT) || range.end",
+        file: READ,
+        original: "if span.segment != first.segment",
+        mutated: "if (span.segment != first.segment && !MUTANT)",
     },
     Mutant {
         name: "last-batch-not-copied",
@@ -166,15 +165,15 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "export-not-synced",
         breaks: "an export removes journal files before their copies are durable",
         file: "engine/storage/src/recovery/backlog.rs",
-        original: "recovery.disk.run(Step::SyncAll)?;",
-        mutated: "if !MUTANT { recovery.disk.run(Step::SyncAll)?; }",
+        original: "run_chain(recovery.disk, sync_all(partition_dirs.collect()))?;",
+        mutated: "if !MUTANT { run_chain(recovery.disk, sync_all(partition_dirs.collect()))?; }",
     },
     Mutant {
         name: "file-with-lists-unused",
         breaks: "a journal file that has only the lists of spans is freed",
         file: SPANS,
-        original: "self.list.ordinal.saturating_add(1)",
-        mutated: "self.list.ordinal.saturating_add(u64::from(!MUTANT))",
+        original: "max(self.mirror.0).saturating_add(1)",
+        mutated: "max(self.mirror.0).saturating_add(u64::from(!MUTANT))",
     },
     Mutant {
         name: "copied-bytes-still-counted",

@@ -69,25 +69,25 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "recycled-before-checkpoint",
         breaks: "journal files are released before the checkpoint is durable",
-        file: WRITE_BACK,
-        original: "self.submit(WriteBackJob::Checkpoint { first_ordinal }, steps, cx);",
-        mutated: "self.submit(WriteBackJob::Checkpoint { first_ordinal }, steps, cx);
+        file: "engine/storage/src/writeback/checkpointer.rs",
+        original: "cx.io.submit(StorageTask::WriteBack, steps);",
+        mutated: "cx.io.submit(StorageTask::WriteBack, steps);
             if MUTANT { cx.journal.release(first_ordinal); }",
     },
     Mutant {
         name: "recycled-while-needed",
         breaks: "journal files are released while partitions still need them",
-        file: WRITE_BACK,
-        original: "let first_ordinal = Self::first_needed_ordinal(cx).min(target);",
-        mutated: "let newest = cx.journal.newest_ordinal().unwrap_or(0);
-            let first_ordinal = if MUTANT { newest } else { Self::first_needed_ordinal(cx).min(target) };",
+        file: "engine/storage/src/writeback/checkpointer.rs",
+        original: ".fold(target, u64::min);",
+        mutated: ".fold(target, u64::min);
+            let first_ordinal = if MUTANT { cx.journal.newest_ordinal().unwrap_or(0) } else { first_ordinal };",
     },
     Mutant {
         name: "carried-not-awaited",
         breaks: "a checkpoint does not wait for carried-forward records to be durable",
         file: WRITE_BACK,
-        original: "&& carried_sequence <= cx.journal.durable_sequence()",
-        mutated: "&& (MUTANT || carried_sequence <= cx.journal.durable_sequence())",
+        original: "&& pass.sequence <= cx.journal.durable_sequence()",
+        mutated: "&& (MUTANT || pass.sequence <= cx.journal.durable_sequence())",
     },
 ];
 

@@ -38,9 +38,10 @@ pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
         name: "syncfs-skipped",
         breaks: "batched write-back skips syncfs",
-        file: "engine/storage/src/writeback.rs",
-        original: "Syncfs { written }, steps",
-        mutated: "Syncfs { written }, if MUTANT { [Step::Close { file: cx.io.ids.file() }].into() } else { steps }",
+        file: "engine/storage/src/writeback/writer.rs",
+        original: "let steps = sync_all(writes.iter().map(|write| write.log_dir).collect());",
+        mutated: "let steps = sync_all(writes.iter().map(|write| write.log_dir).collect());
+            let steps = if MUTANT { vec![Step::Close { file: cx.io.ids.file() }] } else { steps };",
     },
     Mutant {
         name: "sealed-not-truncated",

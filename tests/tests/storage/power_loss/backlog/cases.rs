@@ -633,12 +633,22 @@ const MERGED: i64 = 160;
 /// Returns a store after a shutdown, whose partition 0 has had a span for each of its [`MERGED`] batches.
 fn merged() -> Store {
     let mut store = Store::with_config(deferring(JOURNAL_FILE_BYTES, 2 << 20), 0, 1 << 20, false);
+
+    // Such small journal files have so much padding that the oldest would be copied.
+    store.disk.inject(Fault {
+        on: StepKind::Open,
+        path: ".log".to_owned(),
+        skip: 0,
+        times: u32::MAX,
+        errno: super::EMFILE,
+    });
     for _ in 0..MERGED {
         store.commit(0, 1);
         store.commit(2, 13);
         store.logs.request_checkpoint();
         store.run_until_idle();
     }
+    store.disk.heal();
     store.stop();
     store
 }
