@@ -554,7 +554,7 @@ impl Session {
         let mut bytes = records.len();
 
         // A pooled read may be empty although the log has batches.
-        let may_be_gap = bytes == 0 && !transfer.is_pooled && log.segments()[log.segment_of(stream.next)].has_gaps;
+        let may_be_gap = bytes == 0 && !transfer.is_pooled && may_have_gaps(log, stream.next);
         if may_be_gap && stream.next < transfer.end && transfer.end <= log.active().base_offset {
             records = fill_final_gap(log, transfer.end);
             bytes = records.len();
@@ -620,6 +620,13 @@ impl Session {
         self.is_pinged = false;
         cx.actions.push(Action::Reply { connection: self.connection, pieces: self.response.take() });
     }
+}
+
+/// Returns whether the segment at `offset` may have no batch from there on.
+#[cold]
+fn may_have_gaps(log: &PartitionLog, offset: Offset) -> bool {
+    let segment = &log.segments()[log.segment_of(offset)];
+    segment.has_gaps || segment.cleaned > 0 || segment.len == 0 || segment.next_offset <= offset
 }
 
 /// Returns a batch that takes a follower to `end`, for a log that has no batch there. Release 0.4.0 adopted such logs from

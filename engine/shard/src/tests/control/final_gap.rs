@@ -13,9 +13,9 @@ use crate::server::testing::batch;
 
 const END: Offset = Offset(10);
 
-/// Returns a batch that exceeds a block, so that its log is in the checkpoint.
+/// Returns a batch that is large enough to be flushed, so that its log is in the checkpoint.
 fn records() -> Vec<u8> {
-    batch(&[&"v".repeat(5_000)])
+    batch(&[&"v".repeat(300_000)])
 }
 
 /// Appends a record to partition 0, and returns its offset.
