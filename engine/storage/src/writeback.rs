@@ -35,7 +35,7 @@ use merges::Merges;
 use pass::{JournaledLogs, LARGE_BATCH_FILES, Pass, Writing};
 use writer::{Outcome, SegmentWriter, is_writable};
 
-use crate::backlog::{BacklogLimits, BacklogStatus};
+use crate::backlog::{Age, BacklogLimits, BacklogStatus};
 use crate::journal::{BacklogSpace, Journal};
 use crate::log::partition_log::PartitionLog;
 use crate::scheduler::{COPY_PERCENT_MAX, Demand};
@@ -289,10 +289,12 @@ impl WriteBack {
         }
 
         if self.is_copier_active {
+            // Copying from files that an offline replica needs would take space without freeing any.
+            let is_held = matches!(cx.tails.backlog().oldest(), Some(Age::Inherited(id, _)) if cx.journal.is_held(id));
             let conditions = CopyConditions {
                 status: self.backlog_status,
                 // Writing from memory is the cheaper use of spare bandwidth.
-                uses_spare: self.backlog_limits.policy == WriteBackPolicy::Spare && !self.is_flushing(),
+                uses_spare: self.backlog_limits.policy == WriteBackPolicy::Spare && !self.is_flushing() && !is_held,
                 round_bytes: self.pass_bytes,
                 syncfs_partitions_min: self.syncfs_partitions_min,
             };
