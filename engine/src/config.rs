@@ -498,7 +498,7 @@ mod tests {
     #[test]
     fn environment_overrides_file() {
         let partitions =
-            |variables| loaded("num.partitions=x\nnum.partitions=2", variables).map(|it| it.0.num_partitions);
+            |variables| loaded("num.partitions=x\nnum.partitions=2", variables).map(|it| it.0.topics.num_partitions);
         assert_eq!(partitions(""), Ok(2));
         assert_eq!(partitions("KAFKA_NUM_PARTITIONS=3 KAFKA_CFG_NUM_PARTITIONS="), Ok(3));
         assert_eq!(partitions("KAFKA_NUM_PARTITIONS=3 KAFKA_CFG_NUM_PARTITIONS=4"), Ok(4));
