@@ -113,6 +113,17 @@ impl ClientSettings {
             settings.set(key, value.trim()).map_err(|error| Error::context(key, error))?;
         }
 
+        let is_classic = matches!(settings.group.protocol, GroupProtocol::Classic);
+        for (key, applies, condition) in [
+            ("auto.commit.interval.ms", settings.auto_commits, "enable.auto.commit=true"),
+            ("session.timeout.ms", is_classic, "group.protocol=classic"),
+            ("heartbeat.interval.ms", is_classic, "group.protocol=classic"),
+        ] {
+            if !applies && properties.contains_key(key) {
+                return Err(Error::Options(format!("{key} needs {condition}")));
+            }
+        }
+
         // As in Java, conflicting settings turn idempotence off, unless it was asked for.
         if settings.idempotence == Some(true) && !settings.sending.allows_idempotence() {
             return Err(Error::Options(
@@ -224,6 +235,8 @@ mod tests {
             "transactional.id=a",
             "enable.idempotence=true acks=1",
             "acks=1 acks=all",
+            "auto.commit.interval.ms=70 enable.auto.commit=false",
+            "session.timeout.ms=9000 group.protocol=consumer",
         ] {
             let error = settings(KAFKA_DRIVER, lines).unwrap_err().to_string();
             assert!(error.starts_with(lines.split('=').next().unwrap()), "{lines}: {error}");
