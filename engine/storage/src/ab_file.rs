@@ -211,6 +211,7 @@ impl Kind {
     ) -> Result<(Option<Slot>, Vec<SlotError>), ReadError> {
         let mut found: Option<Slot> = None;
         let mut errors = Vec::new();
+        let mut outdated = None;
         disk.run(Step::SyncDir { path: String::from(dir) })?;
         for generation in 0..2 {
             let path = self.path(dir, generation);
@@ -227,11 +228,18 @@ impl Kind {
             match self.decode(&bytes) {
                 Ok(Some(slot)) if found.as_ref().is_none_or(|f| f.generation < slot.generation) => found = Some(slot),
                 Ok(_) => {}
+                Err(error @ DecodeError::Version { found, .. }) if found < self.oldest => {
+                    outdated = Some(ReadError::Unsupported { path, error });
+                }
                 Err(error @ DecodeError::Version { .. }) => return Err(ReadError::Unsupported { path, error }),
                 Err(error) => errors.push(SlotError::Corrupt { path, error }),
             }
         }
 
+        // An upgrade may have rewritten only one slot. Versions only grow, so that one is the newer.
+        if let (Some(error), None) = (outdated, &found) {
+            return Err(error);
+        }
         match <[SlotError; 2]>::try_from(errors) {
             Ok([a, b]) => Err(ReadError::NoValidSlot(a, b)),
             Err(errors) => Ok((found, errors)),

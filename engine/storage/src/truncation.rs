@@ -496,6 +496,9 @@ fn release(
     // The new shard could not refuse a state that does not fit into its journal.
     let state = PartitionCheckpoint::capture(log);
     if state.encode().len() > cx.journal.geometry().payload_max() / 2 {
+        if !state.backlog.is_empty() {
+            return await_copy(log, state.flushed_segment, cx.write_back);
+        }
         remove_idle_producers(now, log, cx.producer_limit)?;
         return Ok(Progress::Next(TruncationStage::Ready));
     }

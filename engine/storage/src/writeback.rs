@@ -289,12 +289,12 @@ impl WriteBack {
         }
 
         if self.is_copier_active {
-            // Copying from files that an offline replica needs would take space without freeing any.
-            let is_held = matches!(cx.tails.backlog().oldest(), Some(Age::Inherited(id, _)) if cx.journal.is_held(id));
             let conditions = CopyConditions {
                 status: self.backlog_status,
                 // Writing from memory is the cheaper use of spare bandwidth.
-                uses_spare: self.backlog_limits.policy == WriteBackPolicy::Spare && !self.is_flushing() && !is_held,
+                uses_spare: self.backlog_limits.policy == WriteBackPolicy::Spare
+                    && !self.is_flushing()
+                    && !is_backlog_held(cx),
                 round_bytes: self.pass_bytes,
                 syncfs_partitions_min: self.syncfs_partitions_min,
             };
@@ -313,7 +313,8 @@ impl WriteBack {
 
         // Only another copy shows that the disk has space again.
         let is_exhausted = self.writer.backlog.is_out_of_space && !cx.tails.backlog().is_empty();
-        if lacks_list_space || is_exhausted || self.erasure.must_copy(cx.tails.backlog().oldest()) {
+        let is_overdue = self.erasure.must_copy(cx.tails.backlog().oldest()) && !is_backlog_held(cx);
+        if lacks_list_space || is_exhausted || is_overdue {
             status.copy_percent = COPY_PERCENT_MAX;
         }
         self.backlog_status = status;
@@ -565,6 +566,11 @@ impl WriteBack {
             self.stop = Shutdown::Closing;
         }
     }
+}
+
+/// Returns whether an offline replica keeps the oldest files of the backlog, so that copying would take space and free none.
+fn is_backlog_held(cx: &WriteBackContext<'_>) -> bool {
+    matches!(cx.tails.backlog().oldest(), Some(Age::Inherited(id, _)) if cx.journal.is_held(id))
 }
 
 /// Returns the input after which a pass is due, given the sizes of the tail cache and of the last checkpoint.

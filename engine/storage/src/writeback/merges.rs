@@ -15,11 +15,14 @@ use super::deferral::has_room_for_list;
 use crate::journal::extent::Content;
 use crate::journal::{EntryKind, EntryLocation, Extent, Journal, NewEntry};
 use crate::log::backlog::Span;
+use crate::log::partition_log::PartitionLog;
 use crate::log::span_tree;
 use crate::{Durability, PartitionId};
 
 /// Approximate limit on the first copies of one pass, since client writes queue after them.
 const PASS_BYTES_MAX: usize = 4 << 20;
+/// A truncation within a merged span must wait for the copier, so uncommitted ones are merged only in a log that has this many.
+const UNCOMMITTED_SPANS_MAX: usize = 1024;
 
 /// A node of which the journal has one copy.
 #[derive(Debug)]
@@ -49,6 +52,9 @@ impl Merges {
         let mut bytes = 0;
         for log in cx.partitions.iter() {
             for children in span_tree::groups(&log.backlog, cx.journal.id()) {
+                if log.backlog.len() < UNCOMMITTED_SPANS_MAX && !is_committed(log, &children) {
+                    break;
+                }
                 let Some((location, first_copy)) = append_node(&children, cx.journal) else { continue };
                 sequence = location.sequence;
                 self.0.push(Merge { id: log.id(), children, first_copy });
@@ -74,6 +80,12 @@ impl Merge {
         cx.tails.update(log, |log, _| log.backlog.replace(at..at + self.children.len(), &[parent]));
         Some(location.sequence)
     }
+}
+
+/// Returns whether the batches of `spans`, and the one that continues after them, are below the high watermark.
+fn is_committed(log: &PartitionLog, spans: &[Span]) -> bool {
+    let next = log.backlog.position(spans).and_then(|at| log.backlog.spans().get(at + spans.len()));
+    next.map_or(log.flushed.offset, |span| span.offset) < log.committed_end()
 }
 
 /// Appends a node to the journal, if that has room.

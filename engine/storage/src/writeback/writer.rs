@@ -390,7 +390,12 @@ impl SegmentWriter {
         outcome: Outcome,
         cx: &mut WriteBackContext<'_>,
     ) -> Result<(), StorageError> {
-        self.source(&writes[0].change).handle_error(now, error, cx)?;
+        if writes.iter().any(|write| write.change.is_copy()) {
+            self.backlog.handle_error(now, error, cx)?;
+        }
+        if writes.iter().any(|write| !write.change.is_copy()) {
+            self.tail.handle_error(now, error, cx)?;
+        }
 
         for write in writes.into_iter().rev() {
             let id = write.lock.partition();
