@@ -44,6 +44,17 @@ const OPERATIONS: &[&str] = &[
     "dsync-write metadata journal",
     "sync metadata journal",
     "sync metadata directory",
+    // The files of the backlog are archived, and a change of the shard count adds its extent lists.
+    "create archive",
+    "sync archive",
+    "open vacancy marker",
+    "remove vacancy marker",
+    "rename journal",
+    "open archived journal",
+    "write archived journal",
+    "truncate archived journal",
+    "sync archived journal",
+    "remove archived journal",
     // Checkpoints and snapshots, which release journal files.
     "open checkpoint",
     "write checkpoint",

@@ -24,7 +24,7 @@ const CRATES: &[(&str, &[&str])] = &[
     ("replication/metadata", &["wire", "tests/harness"]),
     ("engine/base", &["wire", "replication/metadata", "tests/harness"]),
     ("tests/disk", &["wire", "engine/base"]),
-    ("engine/storage", &["wire", "replication/metadata", "engine/base", "tests/harness"]),
+    ("engine/storage", &["wire", "replication/metadata", "engine/base", "tests/disk", "tests/harness"]),
     ("engine/tiering", &["wire", "replication/metadata", "engine/base", "engine/storage"]),
     ("replication/control", &["wire", "replication/metadata", "engine/base", "engine/storage", "tests/harness"]),
     (

@@ -19,6 +19,7 @@ use crate::PartitionId;
 use crate::backlog::BacklogStatus;
 use crate::backlog::read::{Mode, RangeData, RangeRequest, Round, RunningRound};
 use crate::log::backlog::Span;
+use crate::log::span_tree::is_lost;
 
 /// Limits on the logs of a round and on the size of their extent lists, which bound the work of one poll.
 const ROUND_LOGS_MAX: usize = 4096;
@@ -244,7 +245,8 @@ impl Copier {
             cx.io.log(LogLevel::Error, format!("{error}; retrying"));
             return false;
         }
-        if !(data.is_intact && data.has_all_files) && failures + 1 < ATTEMPTS_MAX {
+        let is_intact = if first.is_merged() { !is_lost(&data.spans[0]) } else { data.is_intact && data.has_all_files };
+        if !is_intact && failures + 1 < ATTEMPTS_MAX {
             self.failures.insert(id, failures + 1);
             return false;
         }

@@ -35,6 +35,7 @@ fn extend_log(file: &mut Vec<u8>, has_records: bool) {
     let mut checkpoint = Checkpoint::from_slot(&slot).unwrap();
     for log in checkpoint.partitions.iter_mut().filter(|log| log.index == 0) {
         let len = records().len() as u64;
+        log.sealed.clear();
         if has_records {
             let empty = SealedSegment::of(&Segment::new(Offset(0), log.created_ms));
             log.sealed.push(SealedSegment { len, next_offset: END, has_gaps: true, ..empty });

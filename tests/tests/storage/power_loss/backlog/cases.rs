@@ -400,6 +400,9 @@ fn corrupt_list_or_files_of_a_span_lose_no_record() {
             let mut store = stopped.reopen(disk).unwrap();
             store.expects_corruption = true;
             store.logs.set_backlog_limit(0);
+
+            // The copier tries each corrupt span five times, a second apart.
+            (0..4 * flips).for_each(|_| store.run_for_a_second());
             store.drain(|_| {});
             store.stop();
             assert!(store.corrupt.is_empty());
