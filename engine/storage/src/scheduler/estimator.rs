@@ -167,8 +167,7 @@ impl Estimator {
             Phase::Steady | Phase::Probing => {}
         }
 
-        let is_trusted = self.is_measured(now) && !sample.is_stalled;
-        let kept = if is_trusted { self.capacity } else { self.capacity.percent(DECAY_PERCENT) };
+        let kept = if self.is_measured(now) { self.capacity } else { self.capacity.percent(DECAY_PERCENT) };
         let floor = self.capacity.zip(self.initial, u64::min).zip(sample.throughput, u64::max);
         self.capacity = stated_or(self.stated, kept.zip(floor, u64::max));
 
