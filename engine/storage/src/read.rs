@@ -130,6 +130,8 @@ struct ReadJob {
     is_follower: bool,
     /// Whether the reads bypass the page cache.
     is_direct: bool,
+    /// Whether the bytes that are being scanned are known to have valid CRCs.
+    is_verified: bool,
     /// Whether the fetch starts where an earlier one ended.
     is_sequential: bool,
     /// Whether the operation in flight opens the segment.
@@ -166,6 +168,7 @@ impl ReadJob {
             is_zero_copy: false,
             is_follower: false,
             is_direct: true,
+            is_verified: false,
             is_sequential: false,
             is_opening: false,
             file: None,
@@ -654,7 +657,10 @@ impl Reads {
 
     /// Continues a job with `data` from its segment.
     fn handle_data(&mut self, p: &PartitionLog, mut job: ReadJob, data: &bytes::Bytes, cx: &mut ReadContext<'_>) {
-        match advance(p, &mut job, data, cx.io.block, &mut self.searcher) {
+        let result = advance(p, &mut job, data, cx.io.block, &mut self.searcher);
+        job.is_verified = false;
+
+        match result {
             ScanResult::At { position, len, expected } => {
                 job.stage = ReadStage::Data { position, len, trusted: true };
                 job.expected = expected;

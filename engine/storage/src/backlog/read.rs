@@ -97,6 +97,8 @@ pub(crate) struct RangeData {
     pub(crate) has_all_files: bool,
     /// Whether all batches were read and, in [`Mode::Copy`], verified.
     pub(crate) is_intact: bool,
+    /// Whether all of them also match their extents' checksums, which implies a valid CRC.
+    pub(crate) is_verified: bool,
     /// A failure that says nothing about the data, such as a lack of memory. The bytes are then incomplete.
     pub(crate) error: Option<IoError>,
 }
@@ -197,6 +199,7 @@ struct Progress {
     /// The buffer's final length. It grows as reads complete, so that no poll faults in the memory of a whole round.
     len: usize,
     is_intact: bool,
+    has_unchecked: bool,
     error: Option<IoError>,
 }
 
@@ -305,6 +308,7 @@ impl Round {
             }
 
             let progress = &mut self.requests[wanted.request];
+            progress.has_unchecked |= !needs_check;
             if !is_intact {
                 progress.record_loss(extent.content);
             }
@@ -449,6 +453,7 @@ impl Progress {
             buffer: None,
             len: 0,
             is_intact: true,
+            has_unchecked: false,
             error: None,
         }
     }
@@ -554,10 +559,12 @@ impl Progress {
     fn finish(mut self) -> Option<RangeData> {
         let mut buffer = self.buffer.take()?;
         buffer.pad_with_zeros_to(self.len);
+        let is_verified = self.is_intact && !self.has_unchecked;
         let Self { request, requested, files, has_all_files, is_intact, error, .. } = self;
         Some(RangeData {
             requested,
             spans: request.spans,
+            is_verified,
             bytes: buffer.freeze(),
             files,
             has_all_files,

@@ -245,7 +245,7 @@ impl Reads {
     pub(crate) fn handle_backlog_result(&mut self, p: &PartitionLog, cx: &mut ReadContext<'_>) {
         let (mut job, result) = self.backlog.done.pop_front().expect("a job has its bytes");
         let is_outdated = result.is_outdated(&p.backlog);
-        let RangeData { bytes: data, error, .. } = result;
+        let RangeData { bytes: data, error, is_verified, .. } = result;
         let (position, _) = job.data_range();
         self.backlog.scanned_bytes += data.len();
         if data.is_empty() && !job.needs_batch() {
@@ -280,6 +280,7 @@ impl Reads {
 
         self.backlog.read_bytes += data.len() as u64;
         cx.io.actions.push(Action::Mark(Mark::BacklogRead));
+        job.is_verified = is_verified;
         self.handle_data(p, job, &data, cx);
     }
 }

@@ -202,7 +202,9 @@ impl<'a> BufferScan<'a> {
 
         // Skipped batches need no checksum verification unless the search relies on their timestamps.
         let needs_crc = is_wanted || !matches!(self.job.purpose, Purpose::Fetch { .. });
-        match check_batch(self.log, self.job.segment, batch, self.expected, needs_crc) {
+        // A corrupt index may point into the middle of a verified batch.
+        let is_verified = self.job.is_verified && (self.expected.is_some() || self.start == 0);
+        match check_batch(self.log, self.job.segment, batch, self.expected, needs_crc && !is_verified) {
             Ok(()) => Continue(()),
             Err(error) => Break(self.handle_invalid(&error)),
         }
