@@ -270,10 +270,11 @@ fn outdated_slot_is_refused_only_without_a_newer_one() {
 
     let kind = |version| Kind { magic: *b"TEST", version, oldest: version, name: "test" };
     let mut disk = FaultDisk::new(BLOCK, 0);
+    let mut ids = corelog_base::ids::Ids::new();
     let [outdated, current] = [1, 2].map(|version| {
         let slot = Slot { version, generation: version.into(), first_ordinal: 1, incarnation: 1, content: "x".into() };
         disk.replace(&kind(version).path("d", slot.generation), &kind(version).encode(&slot, BLOCK));
-        kind(2).read(&mut disk, "d", &mut corelog_base::ids::Ids::new())
+        kind(2).read(&mut disk, "d", &mut ids)
     });
     assert!(matches!(outdated, Err(ReadError::Unsupported { .. })));
     assert!(matches!(current, Ok((Some(Slot { generation: 2, .. }), _))));
