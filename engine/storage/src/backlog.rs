@@ -8,12 +8,12 @@
 //! module has the rules for when the backlog may grow, and when it must shrink.
 
 pub(crate) mod files;
+mod order;
 pub(crate) mod read;
 mod rebuild;
 
-use alloc::collections::BTreeSet;
-
 use corelog_base::config::WriteBackPolicy;
+pub(crate) use order::{Age, CopyOrder};
 
 use crate::disk_space::DiskSpace;
 use crate::journal::{Journal, JournalId};
@@ -26,27 +26,17 @@ const DEAD_FILES_MAX: u64 = 4;
 /// Each further dead file adds this share of the device. Retention leaves some all the time, and bursts at the full rate would stall commits.
 const COPY_PERCENT_PER_DEAD_FILE: u64 = 5;
 
-/// The oldest journal file that a log needs. The files of other journals count as older than the shard's own.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Age {
-    Inherited(JournalId, u64),
-    Own(u64),
-}
-
 /// Sums over the backlogs of a shard's logs, and their order by age.
 #[derive(Debug, Default)]
 pub(crate) struct BacklogAccounts {
     bytes: u64,
     spans: usize,
-    /// The shard's own journal.
-    journal: JournalId,
-    /// The logs with a backlog.
-    by_age: BTreeSet<(Age, PartitionId)>,
+    order: CopyOrder,
 }
 
 impl BacklogAccounts {
     pub(crate) fn new(journal: JournalId) -> Self {
-        Self { journal, ..Self::default() }
+        Self { order: CopyOrder::of_shard(journal), ..Self::default() }
     }
 
     #[inline]
@@ -64,38 +54,39 @@ impl BacklogAccounts {
 
     /// Returns the age of the oldest backlog.
     pub(crate) fn oldest(&self) -> Option<Age> {
-        self.by_age.first().map(|(age, _)| *age)
+        self.order.oldest()
     }
 
     /// Iterates over the logs with a backlog, oldest first. With `only_oldest`, over those that need the oldest file.
     pub(crate) fn oldest_logs(&self, only_oldest: bool) -> impl Iterator<Item = PartitionId> {
-        let oldest = self.oldest();
-        self.by_age.iter().take_while(move |(age, _)| !only_oldest || Some(*age) == oldest).map(|(_, id)| *id)
+        let mut logs = self.order.logs().peekable();
+        let oldest = logs.peek().map(|(age, _)| *age);
+        logs.take_while(move |(age, _)| !only_oldest || Some(*age) == oldest).map(|(_, id)| PartitionId(id))
     }
 
-    fn age_of(&self, log: &PartitionLog) -> Option<Age> {
-        let span = log.backlog.spans().front()?;
-        Some(if span.journal == self.journal {
-            Age::Own(span.first_ordinal)
-        } else {
-            Age::Inherited(span.journal, span.first_ordinal)
-        })
+    /// Returns whether an offline replica keeps the oldest files, so that copying would take space and free none.
+    pub(crate) fn is_held(&self, journal: &Journal) -> bool {
+        matches!(self.oldest(), Some(Age::Inherited(id, _)) if journal.is_held(id))
+    }
+
+    /// Returns the disk space that copying may need before it frees a journal file: the records of one pass.
+    pub(crate) fn copy_space(&self, journal: &Journal) -> u64 {
+        let geometry = journal.geometry();
+        if self.is_held(journal) { 0 } else { (geometry.files_max as u64 + 1) * geometry.file_len }
     }
 
     /// Starts counting a log's backlog.
     pub(crate) fn add(&mut self, log: &PartitionLog) {
-        let Some(age) = self.age_of(log) else { return };
         self.bytes += log.backlog.bytes();
         self.spans += log.backlog.len();
-        self.by_age.insert((age, log.id()));
+        self.order.add(log.id().0, log.backlog.spans());
     }
 
     /// Stops counting a log's backlog, which must not have changed since [`Self::add`].
     pub(crate) fn remove(&mut self, log: &PartitionLog) {
-        let Some(age) = self.age_of(log) else { return };
         self.bytes -= log.backlog.bytes();
         self.spans -= log.backlog.len();
-        assert!(self.by_age.remove(&(age, log.id())), "the backlog was counted");
+        self.order.remove(log.id().0, log.backlog.spans());
     }
 }
 
@@ -140,13 +131,15 @@ impl BacklogLimits {
         let is_within_limits = accounts.bytes < self.bytes_max;
 
         // A backlog in a journal that cannot grow would block appends for good.
-        let is_short_of_space = disk.available < copy_space(journal) || !journal.can_grow();
+        let is_short_of_space = disk.available < accounts.copy_space(journal) || !journal.can_grow();
         let may_grow = is_within_limits && !is_short_of_space;
 
         let files_allowed = (accounts.bytes + (accounts.bytes / 4).min(disk.available / 2))
             / journal.geometry().file_len
             + DEAD_FILES_MAX;
-        let copy_percent = if may_grow || accounts.is_empty() {
+        let copy_percent = if is_within_limits && accounts.is_held(journal) {
+            0
+        } else if may_grow || accounts.is_empty() {
             (files.saturating_sub(files_allowed) * COPY_PERCENT_PER_DEAD_FILE).min(COPY_PERCENT_MAX)
         } else {
             COPY_PERCENT_MAX
@@ -154,10 +147,4 @@ impl BacklogLimits {
 
         BacklogStatus { may_grow, copy_percent, is_short_of_space }
     }
-}
-
-/// Returns the disk space that copying may need before it frees a journal file: the records of one pass.
-pub(crate) fn copy_space(journal: &Journal) -> u64 {
-    let geometry = journal.geometry();
-    (geometry.files_max as u64 + 1) * geometry.file_len
 }

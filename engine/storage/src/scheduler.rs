@@ -374,8 +374,11 @@ impl Scheduler {
         }
 
         for (index, local) in self.devices.iter_mut().enumerate() {
-            if local.pending_since.is_some() || (index == self.journal_device && now <= self.refused_until) {
+            let is_refused = index == self.journal_device && now <= self.refused_until;
+            if local.pending_since.is_some() || is_refused {
                 local.unreported.pending.0 += elapsed.0;
+                let wants_more = |class| class != Class::Checkpoint && local.queues[class as usize].has_work();
+                local.unreported.wants_more |= is_refused || Class::ALL.into_iter().any(wants_more);
             }
             let has_work = local.queues.iter().any(Queue::has_work);
             local.pending_since = has_work.then(|| local.pending_since.unwrap_or(now));

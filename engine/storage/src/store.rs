@@ -18,7 +18,6 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::{InvalidRecords, RecordBatch, Validated};
 
 use crate::append::{AppendContext, Appender};
-use crate::backlog::copy_space;
 use crate::compaction::{CleanerStats, CompactionContext, Compactor};
 use crate::disk_space::DiskSpace;
 use crate::handover::ReleasedLog;
@@ -288,7 +287,8 @@ impl LogStore {
         let bytes = if self.write_back.is_out_of_space() || self.journal.is_stuck() { 0 } else { bytes };
 
         // Write-back needs space for the dirty data, and for a part of the backlog before that frees journal files.
-        let unwritten = self.tails.dirty_bytes() + self.tails.backlog().bytes().min(copy_space(&self.journal));
+        let backlog = self.tails.backlog();
+        let unwritten = self.tails.dirty_bytes() + backlog.bytes().min(backlog.copy_space(&self.journal));
         self.disk.update(volume, bytes.saturating_sub(unwritten), &mut self.journal, actions);
     }
 

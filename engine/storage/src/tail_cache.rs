@@ -318,7 +318,11 @@ impl TailCache {
             self.lag_bytes = 0;
         }
 
-        let clean_bytes = CLEAN_BYTES_MIN + self.lag_bytes;
+        // The copier takes a short backlog from memory. Chunks of other logs are evicted in the same order, hence the margin.
+        let backlog_bytes = 2 * self.backlog.bytes() as usize;
+        let backlog_bytes = if backlog_bytes <= self.limit { backlog_bytes } else { 0 };
+
+        let clean_bytes = CLEAN_BYTES_MIN + self.lag_bytes.max(backlog_bytes);
         self.limit.saturating_sub(self.lent_bytes).min(self.accounts.dirty_bytes as usize + clean_bytes)
     }
 

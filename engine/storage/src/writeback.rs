@@ -35,7 +35,7 @@ use merges::Merges;
 use pass::{JournaledLogs, LARGE_BATCH_FILES, Pass, Writing};
 use writer::{Outcome, SegmentWriter, is_writable};
 
-use crate::backlog::{Age, BacklogLimits, BacklogStatus};
+use crate::backlog::{BacklogLimits, BacklogStatus};
 use crate::journal::{BacklogSpace, Journal};
 use crate::log::partition_log::PartitionLog;
 use crate::scheduler::{COPY_PERCENT_MAX, Demand};
@@ -294,7 +294,7 @@ impl WriteBack {
                 // Writing from memory is the cheaper use of spare bandwidth.
                 uses_spare: self.backlog_limits.policy == WriteBackPolicy::Spare
                     && !self.is_flushing()
-                    && !is_backlog_held(cx),
+                    && !cx.tails.backlog().is_held(cx.journal),
                 round_bytes: self.pass_bytes,
                 syncfs_partitions_min: self.syncfs_partitions_min,
             };
@@ -313,7 +313,7 @@ impl WriteBack {
 
         // Only another copy shows that the disk has space again.
         let is_exhausted = self.writer.backlog.is_out_of_space && !cx.tails.backlog().is_empty();
-        let is_overdue = self.erasure.must_copy(cx.tails.backlog().oldest()) && !is_backlog_held(cx);
+        let is_overdue = self.erasure.must_copy(cx.tails.backlog().oldest()) && !cx.tails.backlog().is_held(cx.journal);
         if lacks_list_space || is_exhausted || is_overdue {
             status.copy_percent = COPY_PERCENT_MAX;
         }
@@ -566,11 +566,6 @@ impl WriteBack {
             self.stop = Shutdown::Closing;
         }
     }
-}
-
-/// Returns whether an offline replica keeps the oldest files of the backlog, so that copying would take space and free none.
-fn is_backlog_held(cx: &WriteBackContext<'_>) -> bool {
-    matches!(cx.tails.backlog().oldest(), Some(Age::Inherited(id, _)) if cx.journal.is_held(id))
 }
 
 /// Returns the input after which a pass is due, given the sizes of the tail cache and of the last checkpoint.

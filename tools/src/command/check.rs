@@ -10,7 +10,6 @@ use corelog_engine::broker::conversion::{self, Findings};
 use corelog_engine::runtime::backend::{BACKEND_VARIABLE, BackendChoice};
 use corelog_engine::runtime::preflight::{CheckResult, check_system};
 use corelog_engine::{config, remote};
-use corelog_storage::log_dirs::MARKER;
 use corelog_storage::superblock;
 
 use crate::data_dir::entries_with_prefix;
@@ -112,15 +111,13 @@ pub(super) fn print_findings(findings: &Findings) {
 
 /// Fails if a system requirement is not met.
 ///
-/// Low disk space is tolerated once the journals exist, so that the broker can serve reads and apply retention.
+/// Low disk space is tolerated on a node that has run before, so that the broker can serve reads and apply retention.
 pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>, backend: BackendChoice) -> Result<(), Failure> {
-    let is_initialized = |dir: &str| Path::new(dir).join(MARKER).exists();
-    let has_journals = has_journals(config, cores) || config.log_dirs.paths().any(is_initialized);
-
     // A node that has run before can do without the directories other than that of its superblock.
     let mut config = config.clone();
     let first =
         config.log_dirs.paths().find(|dir| superblock::PATHS.iter().any(|name| Path::new(dir).join(name).exists()));
+    let has_run = first.is_some();
     if let Some(first) = first.map(str::to_owned) {
         config.log_dirs.data_dir = first;
         config.log_dirs.others.clear();
@@ -128,7 +125,7 @@ pub(crate) fn require(config: &BrokerConfig, cores: Option<u32>, backend: Backen
 
     let mut missing = Vec::new();
     for CheckResult { name, ok, observed, remediation } in run_checks(&config, cores, backend) {
-        let is_tolerated = name == FREE_SPACE && has_journals;
+        let is_tolerated = name == FREE_SPACE && has_run;
         if !ok && !is_tolerated {
             missing.push(format!("{name}: {observed} (fix: {remediation})"));
         }
@@ -217,13 +214,6 @@ fn free_space(config: &BrokerConfig, shards: u32, data_dir: &Path) -> CheckResul
 /// Returns the total size of the journal files created at startup. Journals grow later on demand.
 fn initial_journal_bytes(config: &BrokerConfig, shards: u32) -> u64 {
     2 * config.journal.file_bytes * u64::from(shards) + 2 * config.journal.metadata_file_bytes
-}
-
-/// Returns whether the initial journal files exist.
-fn has_journals(config: &BrokerConfig, cores: Option<u32>) -> bool {
-    let shards = shards(config, cores);
-    let data_dir = Path::new(&config.log_dirs.data_dir);
-    allocated_in(data_dir, shards) >= initial_journal_bytes(&with_existing_file_sizes(config, data_dir), shards)
 }
 
 /// Overrides the configured journal file sizes with those on disk, which are fixed when the directory is created.

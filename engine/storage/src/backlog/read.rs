@@ -503,6 +503,7 @@ impl Progress {
         let RangeRequest { spans, range, .. } = &self.request;
         let mut wanted: Vec<Wanted> = Vec::new();
         let mut covered = range.start;
+        let mut stretch_len = 0;
 
         for (span, list) in spans.iter().zip(core::mem::take(&mut self.lists)) {
             let Some(list) = list else {
@@ -525,7 +526,12 @@ impl Progress {
                 let is_within_batch = wanted.last().is_some_and(|last| last.extent.content == Content::Fragment);
                 let is_needed = match mode {
                     Mode::Copy => at < range.end,
-                    Mode::Fetch(_) => at < u64::from(span.end) && (at < range.end || is_within_batch),
+                    Mode::Fetch(stretch) => {
+                        // A stretch with the batches of other logs too ends no later.
+                        let is_in_reach = at < range.end && stretch_len < stretch.len_max;
+                        stretch_len += wanted.last().map_or(0, |last| stretch.gap(last.extent.end(), extent));
+                        at < u64::from(span.end) && (is_in_reach || is_within_batch)
+                    }
                 };
                 if !is_needed {
                     break;
@@ -620,6 +626,11 @@ fn merge(mut wanted: Vec<Wanted>, mode: Mode, block: u64) -> VecDeque<MergedRead
 }
 
 impl Stretch {
+    /// Returns the length that the bytes between `end` and the extent `next` add to the stretch.
+    fn gap(self, end: u64, next: Extent) -> u64 {
+        u64::from(next.position).abs_diff(end).min(self.len_max / STRETCH_BATCHES_MIN)
+    }
+
     /// Returns how many of its `wanted` extents each request gets.
     ///
     /// Batches are taken in the journal's order, until one exceeds a limit. The logs of one reader thus advance together,
@@ -654,8 +665,7 @@ impl Stretch {
             }
 
             bytes += size;
-            let gap = u64::from(batch[0].extent.position).abs_diff(previous_end);
-            len += size + gap.min(self.len_max / STRETCH_BATCHES_MIN);
+            len += size + self.gap(previous_end, batch[0].extent);
             previous_end = batch[0].extent.end();
             counts[index] += batch.len();
             next.extend(ages[index].get(counts[index]).map(|&age| Reverse((age, index))));

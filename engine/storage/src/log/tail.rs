@@ -75,10 +75,12 @@ impl Batch {
     }
 }
 
-/// Free list of maximum-size chunks. Reuse avoids page faults, which are especially costly in virtual machines.
+/// Free lists of chunks. Reuse avoids page faults, which are especially costly in virtual machines.
 #[derive(Debug)]
 pub struct ChunkPool {
-    spare: Vec<AppendBuf>,
+    /// Indexed by the logarithm of the capacity, which is a power of two.
+    spare: [Vec<AppendBuf>; CHUNK_BYTES_MAX.ilog2() as usize + 1],
+    spare_bytes: usize,
     /// The total capacity of all chunks that were taken.
     taken_bytes: u64,
     /// The size in bytes up to which chunks double. A larger chunk has only the capacity that its first batch needs.
@@ -87,7 +89,7 @@ pub struct ChunkPool {
 
 impl Default for ChunkPool {
     fn default() -> Self {
-        Self { spare: Vec::new(), taken_bytes: 0, doubling_max: CHUNK_BYTES_MAX }
+        Self { spare: Default::default(), spare_bytes: 0, taken_bytes: 0, doubling_max: CHUNK_BYTES_MAX }
     }
 }
 
@@ -97,7 +99,7 @@ impl ChunkPool {
     /// Sizes start small, so that a partition with little traffic holds little memory. Partitions with equal traffic fill
     /// their chunks at the same moment, so their total size must be bounded too: faulting it in delays every commit.
     fn next_capacity(&self, previous: &Chunk) -> usize {
-        let capacity = previous.buffer.capacity();
+        let capacity = 1 << previous.buffer.capacity().ilog2();
         let taken_meanwhile = self.taken_bytes.saturating_sub(previous.taken_bytes_before);
 
         if taken_meanwhile <= CHUNK_ROUND_BYTES / 2 {
@@ -111,25 +113,37 @@ impl ChunkPool {
 
     fn take(&mut self, capacity: usize, block: usize) -> AppendBuf {
         self.taken_bytes += capacity as u64;
-        let spare = if capacity == CHUNK_BYTES_MAX { self.spare.pop() } else { None };
+        let spare = if capacity.is_power_of_two() { self.pop(capacity.ilog2() as usize) } else { None };
         spare.unwrap_or_else(|| AppendBuf::with_capacity_and_align(capacity, block.max(ALIGN)))
+    }
+
+    fn pop(&mut self, list: usize) -> Option<AppendBuf> {
+        let chunk = self.spare[list].pop()?;
+        self.spare_bytes -= chunk.capacity();
+        Some(chunk)
     }
 
     fn recycle(&mut self, mut chunk: AppendBuf) {
         // A chunk still referenced by a response or a write is freed with its last reference instead.
-        if chunk.capacity() == CHUNK_BYTES_MAX && chunk.reuse() {
-            self.spare.push(chunk);
+        let capacity = chunk.capacity();
+        if capacity.is_power_of_two() && chunk.reuse() {
+            self.spare_bytes += capacity;
+            self.spare[capacity.ilog2() as usize].push(chunk);
         }
     }
 
     /// Frees pooled chunks in excess of `bytes`.
+    #[inline]
     pub fn shrink_to(&mut self, bytes: usize) {
-        self.spare.truncate(bytes / CHUNK_BYTES_MAX);
+        while self.spare_bytes > bytes {
+            let largest = (0..self.spare.len()).max_by_key(|list| self.spare[*list].len() << list);
+            self.pop(largest.expect("there are lists"));
+        }
     }
 
     /// Allocates and faults in chunks until the pool holds `bytes`.
     pub fn fill_to(&mut self, bytes: usize, block: usize) {
-        while self.spare.len() < bytes / CHUNK_BYTES_MAX {
+        while self.spare_bytes + CHUNK_BYTES_MAX <= bytes {
             let mut chunk = AppendBuf::with_capacity_and_align(CHUNK_BYTES_MAX, block.max(ALIGN));
             chunk.append_zeros(CHUNK_BYTES_MAX);
             self.recycle(chunk);
@@ -302,6 +316,11 @@ impl Tail {
     #[inline]
     pub fn first_offset(&self) -> Option<Offset> {
         self.batches.front().map(|b| b.base_offset)
+    }
+
+    /// Returns whether the batch at `position` of a segment is in memory, and with it all later ones.
+    pub(crate) fn has_batch_at(&self, segment: Offset, position: u64) -> bool {
+        self.batches.front().is_some_and(|first| (first.segment, first.position) <= (segment, position))
     }
 
     /// Returns the index of the first batch whose last offset is at least `offset`.

@@ -3,7 +3,6 @@
 //! The copy follows a layout change, so the journals are empty and the checkpoints alone describe the logs. It takes the oldest
 //! spans first and removes their files as it goes, so it needs space for only a few of them.
 
-use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -16,6 +15,7 @@ use super::log_dirs::LogDirStates;
 use super::repair::Scope;
 use super::shard_files::{FIRST_CHECKPOINTS, geometry, write_checkpoints};
 use super::{Recovery, StartError, run_chain, start_error};
+use crate::backlog::CopyOrder;
 use crate::backlog::read::{Mode, RangeData, RangeRequest, Round};
 use crate::checkpoint::{Checkpoint, PartitionCheckpoint};
 use crate::journal::archive::{Archive, removal_steps};
@@ -78,28 +78,32 @@ impl NewShards {
         superblock: &Superblock,
         config: &BrokerConfig,
     ) -> Result<(), StartError> {
-        let oldest_file = |log: &PartitionLog| {
-            let spans = log.backlog.spans();
-            spans
-                .iter()
-                .any(|span| log_dirs.contains(span.journal.log_dir))
-                .then(|| (spans[0].journal, spans[0].first_ordinal))
+        let add = |order: &mut CopyOrder, number: u32, log: &PartitionLog| {
+            if log.backlog.spans().iter().any(|span| log_dirs.contains(span.journal.log_dir)) {
+                order.add(number, log.backlog.spans());
+            }
         };
-        let mut queue = BTreeSet::new();
+        let mut order = CopyOrder::default();
+        let mut places = Vec::new();
         for (shard, logs) in self.logs.iter().enumerate() {
             for (index, log) in logs.iter().enumerate() {
-                queue.extend(oldest_file(log).map(|file| (file, (shard, index))));
+                add(&mut order, places.len() as u32, log);
+                places.push((shard, index));
             }
         }
 
         let geometry = geometry(superblock, JournalKind::Shard, JournalId::default(), "", config);
         let mut generations = FIRST_CHECKPOINTS;
-        while let Some((file, (shard, index))) = queue.pop_first() {
+        let mut next = order.logs().next();
+        while let Some((file, number)) = next {
+            let (shard, index) = places[number as usize];
             let log = &mut self.logs[shard][index];
+            order.remove(number, log.backlog.spans());
             copy_first_span(recovery, log, &geometry)?;
-            queue.extend(oldest_file(log).map(|file| (file, (shard, index))));
+            add(&mut order, number, log);
 
-            if queue.first().is_none_or(|(next, _)| *next != file) {
+            next = order.logs().next();
+            if next.is_none_or(|(next_file, _)| next_file != file) {
                 generations = generations.map(|generation| generation + 2);
                 self.free_copied_files(recovery, generations, superblock.contents()).map_err(copy_error)?;
             }
@@ -150,7 +154,7 @@ fn copy_first_span(recovery: &mut Recovery<'_>, log: &mut PartitionLog, geometry
     }
 
     let count = data.spans.len();
-    let mut steps = copy_steps(log, data, 0, geometry.block, &mut recovery.ids);
+    let mut steps = copy_steps(log, data.into(), 0, geometry.block, &mut recovery.ids);
     strip_syncs(&mut steps);
     run_chain(recovery.disk, steps).map_err(copy_error)?;
     log.has_dir = true;

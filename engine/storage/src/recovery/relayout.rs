@@ -171,6 +171,9 @@ impl LayoutChange<'_> {
         // Best effort: the next start removes what is left.
         let _ = remove_other_layouts(recovery, self.dirs, self.offline, self.old);
 
+        if self.new.shards == self.old.shards {
+            return start_error(format!("no space for new journals, which a change of log directories needs: {error}"));
+        }
         start_error(format!(
             "no space to convert the data directory to {} shards instead of {}: {}; free disk space or \
              start with --cores {}",

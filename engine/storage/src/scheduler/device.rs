@@ -12,9 +12,10 @@ use super::{CATCH_UP, Class};
 use crate::journal::CommitTimes;
 
 /// The interval between updates of the rates. Linux enforces I/O limits in slices of up to 100 ms, so a device at its limit
-/// stalls commits in every period.
-pub(super) const PERIOD: Micros = Micros::from_millis(125);
-const PERIODS_PER_SAMPLE: u64 = 8;
+/// stalls commits in every period. With the wait for the next report, a sample has about a whole number of those slices.
+pub(super) const PERIOD: Micros = Micros::from_millis(114);
+/// A sample must be shorter than a pass, and than the reading and the writing of a round of the copier.
+const PERIODS_PER_SAMPLE: u64 = 5;
 /// The time constant of the average rates.
 const SMOOTHING: Micros = Micros::from_millis(500);
 /// A device counts as busy for this long after a commit, since producers may only be waiting for a stalled replica.
@@ -25,6 +26,9 @@ const SPARE_PERCENT_MIN: u64 = 3;
 const HEADROOM_PERCENT: u64 = 15;
 /// A measured capacity can be too low by this percentage, which must not come out of the commits' share.
 const ERROR_PERCENT: u64 = 5;
+/// If this percentage of the foreground's bytes is queued while commits stall, producers are limited by the device. There is then no
+/// spare rate, whatever the estimate says.
+const OVERLOAD_PERCENT: u64 = 70;
 /// The most that a shard reserves in order to get a turn.
 const TURN: Load = Load::writes(OPERATION_BYTES_MAX, 1);
 
@@ -34,8 +38,12 @@ pub(super) struct Usage {
     /// Commits, and other I/O that is not queued.
     pub(super) foreground: Load,
     pub(super) background: Load,
+    /// The bytes of the commits that waited behind others.
+    pub(super) queued_bytes: u64,
     /// The time for which background work was pending.
     pub(super) pending: Micros,
+    /// See [`Sample::wants_more`].
+    pub(super) wants_more: bool,
     pub(super) has_commits: bool,
     pub(super) has_stalls: bool,
     /// The share of the device that required copying has claimed.
@@ -46,7 +54,9 @@ impl Usage {
     fn add(&mut self, other: Self) {
         self.foreground += other.foreground;
         self.background += other.background;
+        self.queued_bytes += other.queued_bytes;
         self.pending.0 += other.pending.0;
+        self.wants_more |= other.wants_more;
         self.has_commits |= other.has_commits;
         self.has_stalls |= other.has_stalls;
         self.copy_percent = self.copy_percent.max(other.copy_percent);
@@ -79,6 +89,7 @@ pub(super) struct Device {
     /// Average rates.
     foreground: Load,
     background: Load,
+    queued_bytes: u64,
     period: Usage,
     period_start: Instant,
     /// The time up to which pending work is counted.
@@ -98,6 +109,7 @@ struct PartialSample {
     length: Micros,
     pending: Micros,
     stalled: Micros,
+    wants_more: bool,
 }
 
 impl Device {
@@ -107,6 +119,7 @@ impl Device {
             rates: Rates::default(),
             foreground: Load::default(),
             background: Load::default(),
+            queued_bytes: 0,
             period: Usage::default(),
             period_start: Instant::ZERO,
             pending_until: Instant::ZERO,
@@ -146,23 +159,32 @@ impl Device {
         let average = |old: u64, new: u64| (old * (SMOOTHING.0 - weight) + new * weight) / SMOOTHING.0;
         self.foreground = self.foreground.zip(period.foreground.per_second(length), average);
         self.background = self.background.zip(period.background.per_second(length), average);
+        let queued_bytes = if period.has_stalls { period.queued_bytes } else { 0 };
+        self.queued_bytes = average(self.queued_bytes, queued_bytes * 1_000_000 / length.0);
 
         self.sample.foreground += period.foreground;
         self.sample.total += period.foreground;
         self.sample.total += period.background;
         self.sample.length.0 += length.0;
         self.sample.pending.0 += period.pending.min(length).0;
+        self.sample.wants_more |= period.wants_more;
         if period.has_stalls {
             self.sample.stalled.0 += length.0;
         }
 
         if self.sample.length.0 >= PERIODS_PER_SAMPLE * PERIOD.0 {
-            let PartialSample { foreground, total, length, pending, stalled } = core::mem::take(&mut self.sample);
+            let PartialSample { foreground, total, length, pending, stalled, wants_more } =
+                core::mem::take(&mut self.sample);
             let nearly_all = Micros(length.0 / 6 * 5);
             let throughput = total.per_second(length);
             let foreground = foreground.per_second(length);
-            let sample =
-                Sample { throughput, foreground, is_stalled: stalled >= nearly_all, is_starved: pending >= nearly_all };
+            let sample = Sample {
+                throughput,
+                foreground,
+                is_stalled: stalled >= nearly_all,
+                is_pending: pending >= nearly_all,
+                wants_more,
+            };
             self.estimator.handle_sample(now, sample);
         }
     }
@@ -181,7 +203,8 @@ impl Device {
         let yielded =
             (limit.write_operations() - operations).max(capacity.percent(HEADROOM_PERCENT).write_operations());
         let spare = self.estimator.spare(now, self.foreground).zip(Load::writes(0, yielded), u64::max);
-        let has_spare = capacity.percent(SPARE_PERCENT_MIN).percent_of(spare) <= 100;
+        let is_overloaded = self.queued_bytes > self.foreground.percent(OVERLOAD_PERCENT).written_bytes();
+        let has_spare = !is_overloaded && capacity.percent(SPARE_PERCENT_MIN).percent_of(spare) <= 100;
         self.rates.spare = has_spare.then_some(spare);
     }
 
@@ -190,7 +213,9 @@ impl Device {
         match source {
             Source::Spare => (&mut self.spare_clock, self.rates.spare.unwrap_or_default()),
             Source::Share(class, percent) => {
-                (&mut self.share_clocks[class as usize], self.rates.capacity.percent(percent))
+                // The share of copying is that of its writes, each of which needs a read.
+                let share = self.rates.capacity.percent(percent);
+                (&mut self.share_clocks[class as usize], if class == Class::Copy { share.with_reads() } else { share })
             }
         }
     }

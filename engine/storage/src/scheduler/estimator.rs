@@ -3,46 +3,52 @@
 //! Commit latency alone cannot find a limit, because CPU steal and other tenants delay commits at any load. So, as in BBR
 //! (Cardwell et al., 2016), the *capacity* is the highest throughput that the device has recently delivered:
 //!
-//! 1. All I/O together stays a little below the capacity, where it delays no commit.
-//! 2. If that starves background work, a *probe* offers more than the capacity, which then grows with the throughput.
-//! 3. A probe *fails* if commits stall throughout it and the throughput does not grow. The capacity is then that throughput,
-//!    and probes pause.
-//! 4. Small commits use up a device's operations without any probe. Stalls at the highest rate of operations mark that as a limit.
+//! 1. Until a limit is known, background work may write a little more than commits do. So write-back keeps up, evenly spaced.
+//! 2. If background work starves, a *probe* offers more than the capacity, which then grows with the throughput.
+//! 3. The device is *saturated* if commits stall throughout a sample, and it delivers less than was offered. If that happens twice at
+//!    the same throughput, this is the limit. All I/O together then stays a little below it, and probes pause.
+//! 4. Small commits alone can use up a device's operations. Stalls at a constant rate of operations mark that as a limit.
 
 use core::ops::RangeInclusive;
 
 use corelog_base::config::DiskLimits;
 use corelog_base::types::{Instant, Micros};
 
+use super::OPERATION_COST;
 use super::load::Load;
 
 /// The capacity of a device that has shown neither more nor a limit.
-const INITIAL: Load = Load::writes(32_000_000, 1_000);
+const INITIAL: Load = Load::writes(24_000_000, 500);
 /// A device that hangs for a while is not taken to be slower than this.
 const LOWEST: Load = Load::writes(1_000_000, 100);
 
 /// The budget as a percentage of the capacity, usually and in a probe.
 const USABLE_PERCENT: u64 = 90;
 const PROBE_PERCENT: u64 = 130;
+/// The least rate of background work while no limit is known, as a percentage of the bytes that commits write.
+const WRITE_BACK_PERCENT: u64 = 115;
 /// Rates within these percentages of each other count as equal, since a rate limit allows bursts.
 const SAME_PERCENT: RangeInclusive<u64> = 90..=112;
+/// The same for consecutive samples at a limit on operations, and the number of them that reveal it.
+const CONSTANT_PERCENT: RangeInclusive<u64> = 93..=107;
+const CONSTANT_SAMPLES_MIN: u64 = 3;
 /// A quantity that is used to this percentage may be the one that limits the device.
 const SUSPECT_PERCENT: u64 = 80;
-/// Each sample leaves this percentage of an unused capacity, since devices get slower too.
+/// Each sample leaves this percentage of the peak of the foreground.
 const DECAY_PERCENT: u64 = 99;
 
-/// The time without probes after one has failed, and after two have failed at the same throughput.
-const SHORT_PAUSE: Micros = Micros::from_secs(5);
+/// The time without probes after the device was saturated, and after that has shown its limit.
+const SHORT_PAUSE: Micros = Micros::from_secs(3);
 const LONG_PAUSE: Micros = Micros::from_secs(120);
 /// The longest pause once a sample puts the result of the probe in doubt.
 const DOUBTED_PAUSE: Micros = Micros::from_secs(15);
 /// A probe needs this many starved samples in a row, and more if the capacity is a measured limit. Shorter bursts of work can wait.
-const STARVED_SAMPLES_MIN: u64 = 3;
-const MEASURED_STARVED_SAMPLES_MIN: u64 = 10;
+const STARVED_SAMPLES_MIN: u64 = 5;
+const MEASURED_STARVED_SAMPLES_MIN: u64 = 16;
 /// A limit on operations is raised by 1% per this time, so that commits test it again, and forgotten at [`PROBE_PERCENT`].
 const RELEASE_STEP: Micros = Micros::from_secs(5);
 
-/// The measurements of about a second.
+/// The measurements of a few periods.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Sample {
     /// The completed I/O per second.
@@ -52,7 +58,9 @@ pub(super) struct Sample {
     /// Commits stalled in nearly every period.
     pub(super) is_stalled: bool,
     /// Background work was pending nearly all of the time.
-    pub(super) is_starved: bool,
+    pub(super) is_pending: bool,
+    /// Some of it was other work than write-back from memory, which needs no more than the rate of the commits.
+    pub(super) wants_more: bool,
 }
 
 /// A rate at which commits stalled.
@@ -76,7 +84,7 @@ impl Limit {
 enum Phase {
     Steady,
     Probing,
-    /// A probe has failed. Unless it `had_reads`, it has not shown whether they share the limit.
+    /// The device was saturated. Unless it `had_reads`, that has not shown whether they share the limit.
     Paused {
         length: Micros,
         had_reads: bool,
@@ -87,15 +95,20 @@ enum Phase {
 pub(super) struct Estimator {
     /// The operator's values, which replace the estimates unless they are 0. Whether reads share them is still measured.
     stated: Load,
-    /// The capacity at startup, to which an unused one decays.
-    initial: Load,
     capacity: Load,
     phase: Phase,
     starved_samples: u64,
     /// The recent peak of the foreground while commits stall. Background work must not inherit the rate that it displaces.
     stalled_foreground: Load,
-    /// The bytes per second of the last failed probe.
-    failed_probe: Option<Limit>,
+    /// The throughput at which the device was last saturated, and the time.
+    saturation: Load,
+    saturated_at: Instant,
+    /// Until then the capacity is a measured limit, rather than a lower bound.
+    measured_until: Instant,
+    /// The throughput of the previous sample.
+    previous: Load,
+    /// The number of consecutive samples with stalls at a constant rate of write operations.
+    constant_samples: u64,
     operations_limit: Option<Limit>,
 }
 
@@ -106,12 +119,15 @@ impl Estimator {
         let stated = Load([bytes_per_second, operations_per_second, 0, 0]);
         Self {
             stated,
-            initial,
             capacity: initial,
             phase: Phase::Steady,
             starved_samples: 0,
             stalled_foreground: Load::default(),
-            failed_probe: None,
+            saturation: Load::default(),
+            saturated_at: Instant::ZERO,
+            measured_until: Instant::ZERO,
+            previous: Load::default(),
+            constant_samples: 0,
             operations_limit: None,
         }
     }
@@ -122,20 +138,26 @@ impl Estimator {
 
     /// Returns the rate for background work, given that of the I/O that is not queued.
     pub(super) fn spare(&self, now: Instant, foreground: Load) -> Load {
-        let usable = self.capacity.percent(USABLE_PERCENT);
-        let budget = match self.phase {
-            Phase::Probing => self.capacity.percent(PROBE_PERCENT),
-            // On a fast device, the capacity only reflects the load, and is no reason to stop background work.
-            Phase::Steady if !self.is_measured(now) => usable.zip(foreground.percent(PROBE_PERCENT), u64::max),
-            Phase::Steady | Phase::Paused { .. } => usable,
-        };
-        let budget = stated_or(self.stated.percent(USABLE_PERCENT), budget);
-        budget.zip(foreground.zip(self.stalled_foreground, u64::max), u64::saturating_sub)
+        self.budget(now, foreground).zip(foreground.zip(self.stalled_foreground, u64::max), u64::saturating_sub)
     }
 
-    /// Returns whether the capacity is a recently measured limit, rather than a lower bound.
+    /// Returns the rate for all I/O together.
+    fn budget(&self, now: Instant, foreground: Load) -> Load {
+        let mut budget =
+            self.capacity.percent(if self.phase == Phase::Probing { PROBE_PERCENT } else { USABLE_PERCENT });
+
+        if !self.is_measured(now) {
+            let bytes = foreground.percent(WRITE_BACK_PERCENT).written_bytes();
+            let operations = if self.operations_limit.is_some() { 0 } else { bytes / OPERATION_COST };
+            let mut with_write_back = foreground;
+            with_write_back += Load::writes(bytes, operations);
+            budget = budget.zip(with_write_back, u64::max);
+        }
+        stated_or(self.stated.percent(USABLE_PERCENT), budget)
+    }
+
     fn is_measured(&self, now: Instant) -> bool {
-        self.failed_probe.is_some_and(|limit| limit.age(now).0 < 2 * LONG_PAUSE.0)
+        now < self.measured_until
     }
 
     /// Returns the write rates beyond which commits are known to stall, with 0 for those that are unknown.
@@ -146,64 +168,93 @@ impl Estimator {
     }
 
     pub(super) fn handle_sample(&mut self, now: Instant, sample: Sample) {
-        self.starved_samples = if sample.is_starved { self.starved_samples + 1 } else { 0 };
+        let is_starved = sample.is_pending && (sample.wants_more || sample.is_stalled);
+        self.starved_samples = if is_starved { self.starved_samples + 1 } else { 0 };
         let peak = self.stalled_foreground.percent(DECAY_PERCENT).zip(sample.foreground, u64::max);
         self.stalled_foreground = if sample.is_stalled { peak } else { Load::default() };
 
+        // A checkpoint alone does not use the budget.
+        let is_writing_back =
+            sample.throughput.percent(SUSPECT_PERCENT).written_bytes() > sample.foreground.written_bytes();
+        let has_demand = sample.is_pending && (sample.wants_more || is_writing_back);
+        let offered = self.budget(now, self.stalled_foreground);
+        let falls_short = has_demand && sample.throughput.percent_of(offered) < *SAME_PERCENT.start();
         let lacks_operations = self.update_operations_limit(now, sample);
-        let has_grown = sample.throughput.percent_of(self.capacity) > *SAME_PERCENT.end();
+
+        // A device that is beginning to stall has just allowed a burst.
+        let previous = core::mem::replace(&mut self.previous, sample.throughput);
+        let sustained = if sample.is_stalled { sample.throughput.zip(previous, u64::min) } else { sample.throughput };
+        let has_grown = sustained.percent_of(self.capacity) > *SAME_PERCENT.end();
 
         match self.phase {
-            Phase::Probing if sample.is_starved && sample.is_stalled && !has_grown && !lacks_operations => {
-                return self.handle_failed_probe(now, sample.throughput);
+            Phase::Steady | Phase::Probing if sample.is_stalled && falls_short && !lacks_operations => {
+                return self.handle_saturation(now, sample.throughput);
             }
             Phase::Paused { length, had_reads } => {
                 let is_doubted = has_grown || sample.is_stalled || (has_reads(sample.throughput) && !had_reads);
                 let length = if is_doubted { length.min(DOUBTED_PAUSE) } else { length };
-                if self.failed_probe.is_some_and(|limit| limit.age(now) < length) {
+                if now < self.saturated_at + length {
                     return;
                 }
             }
             Phase::Steady | Phase::Probing => {}
         }
 
-        let kept = if self.is_measured(now) { self.capacity } else { self.capacity.percent(DECAY_PERCENT) };
-        let floor = self.capacity.zip(self.initial, u64::min).zip(sample.throughput, u64::max);
-        self.capacity = stated_or(self.stated, kept.zip(floor, u64::max));
+        self.capacity = stated_or(self.stated, self.capacity.zip(sustained, u64::max));
 
         let samples_min = if self.is_measured(now) { MEASURED_STARVED_SAMPLES_MIN } else { STARVED_SAMPLES_MIN };
         self.phase = if self.starved_samples >= samples_min { Phase::Probing } else { Phase::Steady };
     }
 
-    /// Returns whether the sample has revealed a limit that commits were not keeping to.
+    /// Returns whether the stalls may come from a limit that commits were not keeping to.
     fn update_operations_limit(&mut self, now: Instant, sample: Sample) -> bool {
         self.operations_limit.take_if(|limit| limit.released_percent(now) > PROBE_PERCENT);
 
         // Spaced commits use less than the limit. If stalls could lower it, noise would do so again and again.
         let known = self.operations_limit.map_or(0, |limit| limit.rate);
         let rate = sample.throughput.write_operations();
-        let highest = self.capacity.write_operations().max(known);
+        let highest = self.capacity.write_operations().max(known).max(rate.min(self.previous.write_operations()));
+        let is_constant = CONSTANT_PERCENT.contains(&(rate * 100 / self.previous.write_operations().max(1)));
+        if !is_constant || !sample.is_stalled {
+            self.constant_samples = 0;
+        }
+        self.constant_samples += u64::from(sample.is_stalled);
+
+        let samples_min = if self.operations_limit.is_some() { 1 } else { CONSTANT_SAMPLES_MIN };
         if !sample.is_stalled || !SAME_PERCENT.contains(&(rate * 100 / highest)) {
             return false;
+        }
+        if self.constant_samples < samples_min {
+            return true;
         }
 
         let previous = self.operations_limit.replace(Limit { rate: rate.max(known), found_at: now });
         previous.is_none_or(|limit| limit.age(now) > RELEASE_STEP)
     }
 
-    fn handle_failed_probe(&mut self, now: Instant, throughput: Load) {
-        // Only the quantities that were used the most can have caused the stalls.
-        let suspect_percent = throughput.percent_of(self.capacity) * SUSPECT_PERCENT / 100;
-        let measured = self
-            .capacity
-            .zip(throughput, |capacity, used| if used * 100 >= capacity * suspect_percent { used } else { capacity });
-        self.capacity = stated_or(self.stated, measured.zip(LOWEST, u64::max));
+    fn handle_saturation(&mut self, now: Instant, throughput: Load) {
+        let previous = core::mem::replace(&mut self.saturation, throughput);
+        self.saturated_at = now;
 
         // A real limit repeats itself, and noise does not.
-        let rate = throughput.bytes().max(1);
-        let previous = self.failed_probe.replace(Limit { rate, found_at: now });
-        let is_confirmed = previous.is_some_and(|limit| SAME_PERCENT.contains(&(rate * 100 / limit.rate)));
+        let is_same = |rate: u64, previous: u64| SAME_PERCENT.contains(&(rate * 100 / previous.max(1)));
+        let is_confirmed = is_same(throughput.written_bytes(), previous.written_bytes())
+            || is_same(throughput.bytes(), previous.bytes());
+
+        // The lower of two such rates includes less of a burst.
+        let throughput =
+            throughput.zip(previous, |rate, previous| if is_same(rate, previous) { rate.min(previous) } else { rate });
+
+        // Only the quantities that were used the most can have caused the stalls.
+        let suspect_percent = throughput.percent_of(self.capacity) * SUSPECT_PERCENT / 100;
+        let measured = self.capacity.zip(throughput, |capacity, used| {
+            if used * 100 >= capacity * suspect_percent { used } else { capacity.max(used) }
+        });
+        let floor = if is_confirmed { LOWEST } else { self.capacity.percent(USABLE_PERCENT).zip(LOWEST, u64::max) };
+        self.capacity = stated_or(self.stated, measured.zip(floor, u64::max));
+
         let length = if is_confirmed { LONG_PAUSE } else { SHORT_PAUSE };
+        self.measured_until = self.measured_until.max(now + length + length);
         self.phase = Phase::Paused { length, had_reads: has_reads(throughput) };
     }
 }

@@ -8,8 +8,14 @@ use super::device::Usage;
 use super::load::{Load, OPERATION_BYTES_MAX, SYNC_OPERATIONS};
 use crate::JournalWatermarks;
 
-/// A commit is *stalled* beyond twice the minimum latency plus this.
+/// A commit is *stalled* beyond three times the usual latency plus this.
 const STALL_MARGIN: Micros = Micros::from_millis(4);
+/// A faster commit lowers the usual latency by itself divided by the first, and a slower one raises it by the second. It thus
+/// settles at the 20th percentile. On a virtual machine, most commits take several times the minimum.
+const FALL_DIVISOR: u64 = 64;
+const RISE_DIVISOR: u64 = 256;
+/// A commit is *queued* if all shards together, were they equally busy, would have this many bytes in flight.
+const QUEUE_BYTES: u64 = 2 << 20;
 /// A saturated device takes long for the bytes in flight, and is not sick unless it is slower than this, in bytes per microsecond.
 const SATURATED_BYTES_PER_MICROSECOND: u64 = 16;
 
@@ -41,8 +47,8 @@ pub(crate) struct CommitLatency {
     pub(super) in_flight: VecDeque<Submission>,
     /// Whether the last written commit had a sync.
     pub(super) is_synced: bool,
-    /// The lowest latency of commits without and with a sync.
-    minimum: [Micros; 2],
+    /// The usual latency of commits without and with a sync.
+    usual: [Micros; 2],
     /// A commit took no time. Such a clock cannot pace I/O, and in a test it may never advance.
     pub(super) is_clock_coarse: bool,
     /// The total time for which a commit was stalled, counted up to `stalled_until`.
@@ -55,7 +61,7 @@ pub(crate) struct CommitLatency {
 
 impl CommitLatency {
     pub(super) fn new(shards: u32, submitted_sequence: u64) -> Self {
-        Self { shards, submitted_sequence, minimum: [Micros(u64::MAX); 2], ..Self::default() }
+        Self { shards, submitted_sequence, usual: [Micros(u64::MAX); 2], ..Self::default() }
     }
 
     /// Takes the journal's totals, and returns the commits since the last call.
@@ -88,13 +94,25 @@ impl CommitLatency {
             self.is_synced = commit.last_sequence <= reached.durable;
             usage.foreground += Load::writes(commit.bytes, commit.operations(self.is_synced));
             usage.has_commits = true;
+            if commit.in_flight_bytes * u64::from(self.shards) >= QUEUE_BYTES {
+                usage.queued_bytes += commit.bytes;
+            }
 
             let service_time = self.service_time(now, commit);
             self.fastest = Some(self.fastest.map_or(service_time, |fastest| fastest.min(service_time)));
 
-            let minimum = &mut self.minimum[usize::from(self.is_synced)];
-            *minimum = now.saturating_duration_since(commit.at).min(*minimum);
-            let stalled_from = (commit.at + Micros(2 * minimum.0) + STALL_MARGIN).max(self.stalled_until);
+            let latency = now.saturating_duration_since(commit.at).0;
+            let usual = &mut self.usual[usize::from(self.is_synced)].0;
+            if latency + STALL_MARGIN.0 < *usual {
+                *usual = latency;
+            } else if latency < *usual {
+                *usual -= *usual / FALL_DIVISOR;
+            } else if latency < *usual + STALL_MARGIN.0 && commit.in_flight_bytes == commit.bytes {
+                // Longer delays, and the wait for earlier commits, come from a queue.
+                *usual += *usual / RISE_DIVISOR;
+            }
+
+            let stalled_from = (commit.at + Micros(3 * *usual) + STALL_MARGIN).max(self.stalled_until);
             if now > stalled_from {
                 self.stalled.0 += now.0 - stalled_from.0;
                 self.stalled_until = now;

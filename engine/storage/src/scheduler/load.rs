@@ -69,6 +69,12 @@ impl Load {
         Self(self.0.map(|amount| amount.saturating_mul(percent) / 100))
     }
 
+    /// Adds as many reads as there are writes.
+    pub(super) fn with_reads(mut self) -> Self {
+        self += Self([0, 0, self.written_bytes(), self.write_operations()]);
+        self
+    }
+
     pub(super) fn per_second(self, elapsed: Micros) -> Self {
         Self(self.0.map(|amount| amount.saturating_mul(1_000_000) / elapsed.0))
     }

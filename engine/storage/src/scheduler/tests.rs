@@ -115,11 +115,11 @@ fn megabytes_done(task: StorageTask, path: &str, demand: Demand, latency_us: u64
 fn each_class_gets_its_share_of_a_saturated_device() {
     let done = |task, copy_percent| megabytes_done(task, "a", Demand { copy_percent, is_urgent: false }, 100);
     let tasks = [StorageTask::WriteBack, StorageTask::Backlog, StorageTask::Scrub];
-    assert_eq!(tasks.map(|task| done(task, 0)), [7, 2, 3]);
+    assert_eq!(tasks.map(|task| done(task, 0)), [7, 3, 3]);
 
     // These reads raise the capacity a little, since this device delivers them beside the commits.
     assert!((63..69).contains(&done(StorageTask::Read, 0)));
-    assert!((38..42).contains(&done(StorageTask::Backlog, 30)));
+    assert!((75..84).contains(&done(StorageTask::Backlog, 30)));
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn overlapping_stalls_count_once() {
 
     scheduler.handle_commits(Instant(100_000), 3, 300_000);
     commit(&mut scheduler, 4, 110_000, 150_000);
-    assert_eq!(scheduler.commits.stalled, Micros(44_000));
+    assert_eq!(scheduler.commits.stalled, Micros(43_000));
 }
 
 #[test]

@@ -1,4 +1,4 @@
-//! Reads the backlog from the journal, for the [writer](super::writer).
+//! Takes the backlog from the tail cache or reads it from the journal, for the [writer](super::writer).
 //!
 //! A round reads the first spans of many logs together, because those are adjacent in the journal. Optional work pauses
 //! whenever the device has no time for it.
@@ -14,6 +14,7 @@ use corelog_base::io::{IoResult, LogLevel, OpId, StorageTask};
 use corelog_base::types::{Instant, Micros, Offset};
 
 use super::context::WriteBackContext;
+use super::steps::SpanData;
 use super::writer::{RETRY_DELAY, SegmentWriter, is_writable};
 use crate::PartitionId;
 use crate::backlog::BacklogStatus;
@@ -54,7 +55,7 @@ pub(super) struct Copier {
     is_awaited_first: bool,
     /// The round, and the log and first span of each of its requests.
     reading: Option<(RunningRound, Vec<(PartitionId, Span)>)>,
-    ready: VecDeque<(PartitionId, RangeData)>,
+    ready: VecDeque<(PartitionId, SpanData)>,
     /// The number of consecutive rounds in which a log's spans have failed verification.
     failures: BTreeMap<PartitionId, u8>,
     /// The time of the next poll that no completion would cause.
@@ -206,22 +207,28 @@ impl Copier {
             if conditions.status.is_short_of_space { 0 } else { conditions.round_bytes / candidates.len() as u64 };
 
         let mut bytes = 0;
+        let mut read_bytes = 0;
         let mut list_bytes = 0;
         let mut logs = Vec::new();
         let mut requests = Vec::new();
         for id in candidates {
             let request = RangeRequest::for_copy(&cx.partitions[id].backlog, share.min(WRITE_BYTES_MAX));
             bytes += request.range.end - request.range.start;
-            list_bytes += request.spans.iter().map(Span::entry_len).sum::<u32>();
-            logs.push((id, request.spans[0]));
-            requests.push(request);
+            if let Some(data) = SpanData::from_tail(&cx.partitions[id], &request.spans) {
+                self.ready.push_back((id, data));
+            } else {
+                read_bytes += request.range.end - request.range.start;
+                list_bytes += request.spans.iter().map(Span::entry_len).sum::<u32>();
+                logs.push((id, request.spans[0]));
+                requests.push(request);
+            }
             if bytes >= conditions.round_bytes || list_bytes >= ROUND_LIST_BYTES_MAX {
                 break;
             }
         }
 
-        cx.tails.lend(bytes as usize);
-        writer.backlog.uses_syncfs = logs.len() >= conditions.syncfs_partitions_min;
+        cx.tails.lend(read_bytes as usize);
+        writer.backlog.uses_syncfs = logs.len() + self.ready.len() >= conditions.syncfs_partitions_min;
         let mut round = Round::new(requests, Mode::Copy, cx.io.block);
         for (index, (id, _)) in logs.iter().enumerate() {
             if self.failures.get(id) == Some(&(ATTEMPTS_MAX - 1)) {
@@ -266,7 +273,7 @@ impl Copier {
             let message = format!("the journal's copy of the indexes or the producer snapshot of {path} is corrupt");
             cx.io.log(LogLevel::Warn, message + "; no records are affected");
         }
-        self.ready.push_back((id, data));
+        self.ready.push_back((id, data.into()));
         true
     }
 

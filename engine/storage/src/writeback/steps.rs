@@ -12,8 +12,10 @@ use corelog_base::types::Offset;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use smallvec::smallvec;
 
+use crate::backlog::files::SpanFiles;
 use crate::backlog::read::RangeData;
 use crate::log::aborted;
+use crate::log::backlog::Span;
 use crate::log::index::{OffsetEntry, SegmentIndex};
 use crate::log::index_files::{self, NewEntries};
 use crate::log::partition_log::{PartitionLog, WriteBackPlan};
@@ -120,15 +122,46 @@ pub(crate) fn write_back_steps(
     steps
 }
 
+/// The contents of the first spans of a log, which are in one segment.
+#[derive(Debug)]
+pub(crate) struct SpanData {
+    pub(crate) spans: Vec<Span>,
+    blocks: Buffers,
+    files: SpanFiles,
+}
+
+impl SpanData {
+    /// Takes the contents of `spans` from the log's tail, if that has all of them.
+    pub(super) fn from_tail(log: &PartitionLog, spans: &[Span]) -> Option<Self> {
+        let first = spans[0];
+        let has_only_batches = |span: &Span| !span.is_merged() && !span.seals && span.files().is_none();
+        if !spans.iter().all(has_only_batches) || !log.tail.has_batch_at(first.segment, first.start.into()) {
+            return None;
+        }
+
+        let mut blocks = Buffers::new();
+        for span in spans.iter().filter(|span| span.bytes() > 0) {
+            log.tail.slices(span.segment, span.from.into(), span.to.into(), &mut blocks);
+        }
+        Some(Self { spans: spans.to_vec(), blocks, files: SpanFiles::default() })
+    }
+}
+
+impl From<RangeData> for SpanData {
+    fn from(RangeData { spans, bytes, files, .. }: RangeData) -> Self {
+        Self { spans, blocks: if bytes.is_empty() { smallvec![] } else { smallvec![bytes] }, files }
+    }
+}
+
 /// Returns the steps that make the spans of `data` durable in their segment's files.
 pub(crate) fn copy_steps(
     log: &PartitionLog,
-    data: RangeData,
+    data: SpanData,
     free_bytes: u64,
     block: usize,
     ids: &mut Ids,
 ) -> Vec<Step> {
-    let RangeData { spans, bytes, files, .. } = data;
+    let SpanData { spans, blocks: data, files } = data;
     let from = u64::from(spans[0].from);
     let last = spans[spans.len() - 1];
     let seal = last.seals.then_some(u64::from(last.end));
@@ -146,7 +179,6 @@ pub(crate) fn copy_steps(
     }
 
     let allocate = if last.seals { None } else { preallocation(log, from..last.to.into(), free_bytes, block) };
-    let data = if bytes.is_empty() { smallvec![] } else { smallvec![bytes] };
     write_segment(log, SegmentData { segment: last.segment, from, data, seal, allocate }, ids, &mut steps);
 
     if last.has_indexes {

@@ -18,10 +18,9 @@ use super::context::WriteBackContext;
 use super::deferral::{DeferError, JournaledSpan, defer};
 use super::foreign_dir::ForeignDir;
 use super::steps::{
-    Destination, apply_index_files, apply_write_back, copy_steps, finalize_steps, is_retriable, preallocation,
-    strip_syncs, write_back_steps,
+    Destination, SpanData, apply_index_files, apply_write_back, copy_steps, finalize_steps, is_retriable,
+    preallocation, strip_syncs, write_back_steps,
 };
-use crate::backlog::read::RangeData;
 use crate::job_slots::unlock;
 use crate::log::backlog::Span;
 use crate::log::directory_lock::{Holder, LockToken};
@@ -254,8 +253,8 @@ impl SegmentWriter {
         Ok(())
     }
 
-    /// Starts writing `data`, which was read for the first spans of a log.
-    pub(super) fn begin_copy(&mut self, id: PartitionId, data: RangeData, cx: &mut WriteBackContext<'_>) {
+    /// Starts writing the first spans of a log.
+    pub(super) fn begin_copy(&mut self, id: PartitionId, data: SpanData, cx: &mut WriteBackContext<'_>) {
         let change = Change::Copy(data.spans.clone());
         let steps = copy_steps(&cx.partitions[id], data, cx.disk.available, cx.io.block, cx.io.ids);
         cx.disk.available = cx.disk.available.saturating_sub(change.bytes());
