@@ -18,6 +18,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
+use crate::port::ReservedPort;
 use crate::{WAIT_MAX, poll};
 
 /// Loopback with a port chosen by the kernel.
@@ -29,6 +30,8 @@ pub struct Broker {
     metrics: Option<SocketAddr>,
     /// `None` for an external broker.
     process: Option<Process>,
+    /// Keeps other tests from taking the address while the broker is stopped.
+    port: Option<ReservedPort>,
 }
 
 struct Process {
@@ -123,13 +126,16 @@ impl Options {
     pub fn start_or_external(self) -> Broker {
         let Ok(bootstrap) = std::env::var("CORELOG_TEST_BOOTSTRAP") else { return self.start() };
         let address = bootstrap.parse().expect("CORELOG_TEST_BOOTSTRAP must be IP:PORT");
-        Broker { address, metrics: None, process: None }
+        Broker { address, metrics: None, process: None, port: None }
     }
 
     /// Starts a broker and waits until it is ready.
     pub fn start(self) -> Broker {
-        self.try_start(new_work_dir(), ANY_PORT)
-            .unwrap_or_else(|failure| panic!("the broker failed to start: {failure:?}"))
+        let port = ReservedPort::any();
+        let started = self.try_start(new_work_dir(), port.address());
+        let mut broker = started.unwrap_or_else(|failure| panic!("the broker failed to start: {failure:?}"));
+        broker.port = Some(port);
+        broker
     }
 
     /// Runs the broker as `user` after the shell commands in `limits`. Requires root.
@@ -153,14 +159,14 @@ impl Options {
     /// Starts a broker in a working directory, which is empty or comes from [`Broker::copy_data`].
     pub fn try_start(self, dir: TempDir, listen: SocketAddr) -> Result<Broker, StartFailure> {
         let (child, Ready { address, metrics }) = launch(&self, dir.path(), listen)?;
-        Ok(Broker { address, metrics, process: Some(Process { child, options: self, dir }) })
+        Ok(Broker { address, metrics, process: Some(Process { child, options: self, dir }), port: None })
     }
 
     /// Starts a broker on a known address without waiting for it; see [`Broker::wait_ready`].
     pub fn spawn(self, listen: SocketAddr) -> Broker {
         let dir = new_work_dir();
         let child = spawn(&self, dir.path(), listen);
-        Broker { address: listen, metrics: None, process: Some(Process { child, options: self, dir }) }
+        Broker { address: listen, metrics: None, process: Some(Process { child, options: self, dir }), port: None }
     }
 
     /// Starts a second broker on the data directory of `other`, and kills it if it becomes ready.
@@ -286,7 +292,7 @@ impl Broker {
 
     /// Restarts a stopped broker on the same data and a new port.
     pub fn restart(&mut self) {
-        self.restart_at(ANY_PORT);
+        self.try_restart().unwrap_or_else(|failure| panic!("the broker failed to restart: {failure:?}"));
     }
 
     /// Restarts a stopped broker with a different number of shards.
@@ -307,15 +313,13 @@ impl Broker {
 
     /// Restarts a stopped broker on `address`, so that clients can reconnect.
     pub fn restart_at(&mut self, address: SocketAddr) {
-        self.try_restart_at(address).unwrap_or_else(|failure| panic!("the broker failed to restart: {failure:?}"));
+        self.respawn(address);
+        self.wait_ready();
     }
 
     /// Restarts a stopped broker, returning startup failures.
     pub fn try_restart(&mut self) -> Result<(), StartFailure> {
-        self.try_restart_at(ANY_PORT)
-    }
-
-    fn try_restart_at(&mut self, address: SocketAddr) -> Result<(), StartFailure> {
+        let address = self.port.insert(ReservedPort::any()).address();
         self.respawn(address);
         self.try_wait_ready()
     }

@@ -479,9 +479,8 @@ fn cluster_log_dirs() {
 
 #[test]
 fn unreachable_broker_error() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    drop(listener);
+    let closed = corelog_harness::port::ReservedPort::any();
+    let address = closed.address().to_string();
     let cluster = Cluster { bootstrap: address.clone(), broker: None };
     let expected_text = format!(
         "no broker at {address}: connection refused; start one with `corelog start`, or use --bootstrap \
@@ -513,9 +512,8 @@ fn one_reachable_bootstrap_address_suffices() {
     let cluster = Cluster::start();
     let topic = unique_name("second");
     cluster.run_ok(&["topic", "create", &topic]);
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let dead = listener.local_addr().unwrap();
-    drop(listener);
+    let closed = corelog_harness::port::ReservedPort::any();
+    let dead = closed.address();
     // Accepts connections but never responds.
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     for other in [dead, silent.local_addr().unwrap()] {

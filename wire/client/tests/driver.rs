@@ -13,6 +13,9 @@ use corelog_client::client::ClientConfig;
 use corelog_client::driver::Driver;
 use corelog_wire::api_key::ApiKey;
 
+/// The kernel never assigns this port, so no other test can be listening on it.
+const CLOSED_PORT: u16 = 1;
+
 /// Timeout for every wait.
 const WAIT_MAX: Duration = Duration::from_secs(30);
 
@@ -27,9 +30,7 @@ fn reason(address: &str, timeout: Duration) -> String {
 
 #[test]
 fn refused_connection_fails_fast() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    drop(listener);
+    let address = format!("127.0.0.1:{CLOSED_PORT}");
     let began = Instant::now();
     assert_eq!(reason(&address, WAIT_MAX), format!("no broker can be reached at {address}: connection refused"));
     assert!(began.elapsed() < WAIT_MAX);
@@ -83,14 +84,11 @@ fn reports_non_kafka_server() {
 
 #[test]
 fn call_timeout_includes_connection_error() {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let address = listener.local_addr().unwrap();
-    drop(listener);
-    let mut config = ClientConfig::new(vec![Address::new("127.0.0.1", address.port())]);
+    let mut config = ClientConfig::new(vec![Address::new("127.0.0.1", CLOSED_PORT)]);
     config.request_timeout = Duration::from_millis(300);
     let error = Driver::new(config).call(admin::describe_cluster()).unwrap_err();
     let CallError::TimedOut(ApiKey::DescribeCluster, Some(reason)) = error else { panic!("{error}") };
-    assert_eq!(reason, format!("{address}: connection refused"));
+    assert_eq!(reason, format!("127.0.0.1:{CLOSED_PORT}: connection refused"));
 }
 
 #[test]

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::{Child, Command};
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use corelog_harness::port::ReservedPort;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::Pid;
 use serde_json::{Value, json};
@@ -24,15 +25,19 @@ impl Browser {
     fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
         let log = std::fs::File::create(dir.path().join("log")).unwrap();
+
+        // With port 0, chromedriver takes a port that is free on ::1, and exits if 127.0.0.1 has it in use.
+        let port = ReservedPort::any();
         let mut command = Command::new("chromedriver");
-        let driver = command.arg("--port=0").env("TMPDIR", dir.path()).stdout(log).process_group(0).spawn();
-        let driver = driver.expect("install Debian's chromium-driver");
-        let mut browser = Self { driver, address: ([127, 0, 0, 1], 0).into(), session: "/session".into(), dir };
-        let port = corelog_harness::poll(WAIT_MAX, || {
+        command.arg(format!("--port={}", port.number())).env("TMPDIR", dir.path()).stdout(log).process_group(0);
+        let driver = command.spawn().expect("install Debian's chromium-driver");
+        let mut browser = Self { driver, address: port.address(), session: "/session".into(), dir };
+        wait_until("chromedriver listens", || {
             let log = std::fs::read_to_string(browser.dir.path().join("log")).unwrap();
-            log.split_once("successfully on port ")?.1.split_once('.')?.0.parse().ok()
+            assert_eq!(browser.driver.try_wait().unwrap(), None, "chromedriver has exited: {log}");
+            log.contains("started successfully")
         });
-        browser.address.set_port(port.expect("chromedriver did not start"));
+
         let flags = "--headless --disable-gpu --disable-quic --no-first-run --disable-background-networking \
                      --disable-component-update --disable-sync --disable-dev-shm-usage --window-size=1280,1200";
         // Chromium refuses to run as root with its sandbox.
