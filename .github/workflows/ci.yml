@@ -67,7 +67,7 @@ jobs:
         # A hosted job may take six hours, so the tier is split. A test of xtask checks that these cover all stages.
         stages:
           - tests doctests
-          - clients pipelines engines
+          - clients pipelines
           - upstream
           - lints counts docs audit
           - packaging

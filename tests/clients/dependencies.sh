@@ -34,6 +34,9 @@ download_jars_locked() {
 
 install_jars() { download_jars "$clients/java/pom.xml" "$jars"; }
 
+# install_kafka VERSION: downloads the jars of an older Kafka.
+install_kafka() { download_jars "$clients/java/kafka-$1/pom.xml" "$cache/kafka-$1"; }
+
 # Compiles java/*.java, and writes the argument file for `java @$java_options CLASS`. Its class path has Kafka, those
 # classes and the working directory. A class-data archive halves the CPU time of a start.
 install_java() {
@@ -100,11 +103,8 @@ find_go() {
 # Uses `weed` from the PATH, or else installs it from conda-forge with micromamba.
 install_seaweedfs() {
     local seaweedfs=$cache/seaweedfs-4.18
-    PATH=$PATH:$seaweedfs/bin
-    if ! command -v weed >/dev/null; then
-        command -v micromamba >/dev/null || { echo "needs SeaweedFS or micromamba"; exit 77; }
+    PATH=$PATH:$seaweedfs/bin command -v weed >/dev/null ||
         micromamba create --quiet --yes --prefix "$seaweedfs" --channel conda-forge seaweedfs=4.18
-    fi
 }
 
 # install_go [SOURCE TARGET]: builds the Go client unless its sources are unchanged.

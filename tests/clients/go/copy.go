@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kgo"
 )
 
-// copyTopic is the consume-transform-produce worker of ../pipelines.sh. It aborts one transaction in five after writing
+// copyTopic is the consume-transform-produce worker of ../pipelines/main.py. It aborts one transaction in five after writing
 // its records.
 func copyTopic(seeds []string, name, instance string) {
 	ctx := context.Background()

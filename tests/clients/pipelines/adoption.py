@@ -9,7 +9,7 @@ from collections import Counter
 
 from confluent_kafka import Consumer, ElectionType, KafkaError, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient
-from processes import CACHE, CORELOG, JAVA, Failure, Process, corelog_start, free_port, run_scenario, wait_until
+from harness import CACHE, CORELOG, JAVA, Failure, Node, Process, free_port, run_scenario, wait_until
 
 BROKERS = [1, 2, 3]
 LOGIN = "org.apache.kafka.common.security.plain.PlainLoginModule required username=admin password=admin-secret user_admin=admin-secret;"
@@ -31,6 +31,7 @@ class Cluster:
 
     def __init__(self, directory, options):
         self.directory = directory
+        self.version = options.kafka
         self.kafka = [*JAVA, "-Xmx512m", "-cp", f"{CACHE}/{'jars' if options.kafka == '4.4' else 'kafka-' + options.kafka}/*"]
         self.ids = [*BROKERS, 4] if options.separate_controller else BROKERS
         self.running = {}
@@ -82,29 +83,22 @@ corelog.journal.file.bytes=8388608
     def config(self, node):
         return self.directory / f"node-{node}.properties"
 
-    def start_everywhere(self, name, command):
-        self.running = {node: Process(self.directory, f"{name}-{node}", command(node)) for node in self.ids}
-        for process in self.running.values():
-            process.start()
-
     def run_everywhere(self, name, command):
-        self.start_everywhere(name, command)
-        processes = self.running.values()
+        processes = [Process(self.directory, f"{name}-{node}", command(node)).start() for node in self.ids]
         wait_until(name, lambda: all(it.has_exited() for it in processes) or any(it.child.poll() for it in processes))
         for process in processes:
             if process.child.poll():
                 raise Failure(f"{process.name} failed:\n{process.tail(10)}")
-        self.running = {}
 
     def start_kafka(self):
-        self.start_everywhere("kafka", lambda node: [*self.kafka, "kafka.Kafka", self.config(node)])
+        self.running = {node: Node(self.config(node), kafka=self.version).start() for node in self.ids}
 
-    def corelog(self, node, *arguments):
-        return corelog_start(self.config(node), *arguments)
+    def adopt(self):
+        self.running = {node: Node(self.config(node), "--adopt").start() for node in self.ids}
 
     def signal(self, nodes, number):
         for node in nodes:
-            self.running[node].child.send_signal(number)
+            self.running[node].signal(number)
 
     def stop(self):
         """Stops the brokers at once, as a service manager would: one that has lost its quorum by then is killed."""
@@ -315,12 +309,12 @@ def round_trip(directory, options):
 
     report = subprocess.run([CORELOG, "check", "--config", cluster.config(2), "--cores", "1"], capture_output=True, text=True, check=False)
     check("the check passes while Kafka runs", "adoption: possible" in report.stdout or report.stdout + report.stderr, True)
-    check("a start without --adopt names it", "--adopt" in refusal(cluster.corelog(2)), True)
-    check("a running Kafka is not adopted", "in use by Kafka" in refusal(cluster.corelog(2, "--adopt")), True)
+    check("a start without --adopt names it", "--adopt" in Node(cluster.config(2)).refusal(), True)
+    check("a running Kafka is not adopted", "in use by Kafka" in Node(cluster.config(2), "--adopt").refusal(), True)
 
     diverged = [] if options.clean_stop else diverge(cluster)
     cluster.stop()
-    cluster.start_everywhere("corelog", lambda node: cluster.corelog(node, "--adopt"))
+    cluster.adopt()
     check_settings("on Corelog", applications, settings)
     check("the diverged replica has the leader's records", read_from_node_1(cluster), diverged)
     check("the open transaction is hidden", cluster.read("app-open"), [])
@@ -337,7 +331,7 @@ def round_trip(directory, options):
     export = lambda node: [CORELOG, "export", "--to-kafka", "--config", cluster.config(node)]
     check("a running Corelog is not exported", bool(refusal(export(2))), True)
     cluster.stop()
-    check("Kafka refuses an adopted directory", bool(refusal([*cluster.kafka, "kafka.Kafka", cluster.config(2)])), True)
+    check("Kafka refuses an adopted directory", bool(Node(cluster.config(2), kafka=options.kafka).refusal()), True)
     cluster.run_everywhere("export", export)
     cluster.start_kafka()
     check_settings("on Kafka again", applications, settings)
@@ -350,7 +344,7 @@ def round_trip(directory, options):
     applications.finish()
 
     cluster.stop()
-    cluster.start_everywhere("corelog-again", lambda node: cluster.corelog(node, "--adopt"))
+    cluster.adopt()
     check_settings("after a second adoption", applications, settings)
 
 
@@ -360,4 +354,4 @@ if __name__ == "__main__":
     parser.add_argument("--separate-controller", action="store_true")
     parser.add_argument("--clean-stop", action="store_true")
     parsed = parser.parse_args()
-    run_scenario("adoption", lambda directory: round_trip(directory, parsed))
+    run_scenario(lambda directory: round_trip(directory, parsed))

@@ -1,7 +1,8 @@
 """Takes a cluster from ZooKeeper to KRaft on Kafka 3.9, and then to 4.4, to Corelog and back. Consumers must see no difference."""
 
-import argparse
+import os
 import shutil
+import signal
 import socket
 import subprocess
 from pathlib import Path
@@ -9,8 +10,9 @@ from pathlib import Path
 from adoption import check, passed, refusal
 from confluent_kafka import Consumer, ConsumerGroupTopicPartitions, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic
-from processes import CACHE, CORELOG, JAVA, Failure, Process, corelog_start, free_port, run_scenario, wait_until
+from harness import CACHE, CORELOG, JAVA, Failure, Node, Process, free_port, run_scenario, wait_until
 
+OLD_JAVA = [*JAVA, "-Xmx384m", "-cp", f"{CACHE}/kafka-3.9/*"]
 CODECS = ["none", "gzip", "snappy", "lz4"]
 TIMESTAMP = 1_500_000_000_000
 COMPACTED = {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0", "delete.retention.ms": "0"}
@@ -79,31 +81,21 @@ listener.security.protocol.map=PLAINTEXT:PLAINTEXT,REMOVED:PLAINTEXT,CONTROLLER:
 corelog.journal.file.bytes=8388608
 """)
 
-    def start(self, name, command):
-        self.running[name] = Process(self.directory, name, command)
-        self.running[name].start()
-
-    def start_kafka(self, jars, *names):
+    def start_kafka(self, version, *names):
         for name in names:
-            self.start(name, [*java(jars), "kafka.Kafka", self.config(name)])
+            self.running[name] = Node(self.config(name), kafka=version).start()
 
-    def corelog(self, name, *arguments):
-        return corelog_start(self.config(name), *arguments)
+    def start_corelog(self, name, argument):
+        self.running[name] = Node(self.config(name), argument).start()
 
     def stop(self, *names):
         for name in names:
             process = self.running.pop(name)
-            process.child.terminate()
+            process.signal(signal.SIGTERM)
             wait_until(f"{name} stops", process.has_exited)
 
     def wait_until(self, label, condition):
-        def holds():
-            for process in self.running.values():
-                if process.has_exited():
-                    raise Failure(f"{process.name} has exited:\n{process.tail(15)}")
-            return condition()
-
-        wait_until(label, holds)
+        wait_until(label, condition, self.running.values())
 
     def await_in_sync(self, brokers=1):
         def is_in_sync():
@@ -162,20 +154,16 @@ corelog.journal.file.bytes=8388608
         return lines
 
 
-def java(jars):
-    return [*JAVA, "-Xmx384m", "-cp", f"{CACHE}/{jars}/*"]
-
-
 def write_old_formats(cluster):
     zookeeper = ["-Dzookeeper.admin.enableServer=false", "org.apache.zookeeper.server.ZooKeeperServerMain", cluster.config("zookeeper")]
     address = f"clientPortAddress=127.0.0.1\nclientPort={cluster.zookeeper_port}\n"
     cluster.config("zookeeper").write_text(f"{address}dataDir={cluster.directory}/zookeeper\n")
-    cluster.start("zookeeper", [*java("kafka-3.9"), *zookeeper])
+    cluster.running["zookeeper"] = Process(cluster.directory, "zookeeper", [*OLD_JAVA, *zookeeper]).start()
 
     # From protocol version 3.0 on, Kafka writes only format v2.
     versions = "inter.broker.protocol.version=2.8\nlog.message.format.version=0.10.2"
     cluster.configure("broker", f"{cluster.broker}{cluster.zookeeper}broker.id=1\n{versions}")
-    cluster.start_kafka("kafka-3.9", "broker")
+    cluster.start_kafka("3.9", "broker")
     cluster.await_in_sync()
     for created in cluster.admin.create_topics([NewTopic(name, 1, 1, config=config) for name, config in TOPICS.items()]).values():
         created.result()
@@ -221,11 +209,11 @@ def migrate(cluster, cluster_id):
     """Follows KIP-866."""
     migration = f"{cluster.zookeeper}zookeeper.metadata.migration.enable=true\ninter.broker.listener.name=PLAINTEXT\n"
     cluster.configure("controller", cluster.controller + migration)
-    storage = [*java("kafka-3.9"), "kafka.tools.StorageTool", "format", f"--cluster-id={cluster_id}", "-c", cluster.config("controller")]
+    storage = [*OLD_JAVA, "kafka.tools.StorageTool", "format", f"--cluster-id={cluster_id}", "-c", cluster.config("controller")]
     subprocess.run(storage, check=True, capture_output=True, timeout=300)
 
     cluster.configure("broker", f"{cluster.broker}{cluster.quorum}{migration}broker.id=1\ninter.broker.protocol.version=3.9")
-    cluster.start_kafka("kafka-3.9", "controller", "broker")
+    cluster.start_kafka("3.9", "controller", "broker")
     log = cluster.directory / f"broker/__cluster_metadata-0/{0:020}.log"
 
     # The value of an EndTransaction record, with its length.
@@ -234,13 +222,13 @@ def migrate(cluster, cluster_id):
 
     cluster.stop("broker")
     cluster.configure("broker", cluster.kraft_broker)
-    cluster.start_kafka("kafka-3.9", "broker")
+    cluster.start_kafka("3.9", "broker")
     cluster.await_in_sync()
     check("an unfinished migration is refused", "not finalized" in run_check(cluster), True)
 
     cluster.stop("controller", "zookeeper")
     cluster.configure("controller", cluster.controller)
-    cluster.start_kafka("kafka-3.9", "controller")
+    cluster.start_kafka("3.9", "controller")
 
     # A ZkMigrationState record with POST_MIGRATION.
     cluster.wait_until("the migration is finalized", lambda: b"\x0a\x01\x15\0\x03\0" in log.read_bytes())
@@ -249,7 +237,7 @@ def migrate(cluster, cluster_id):
 
 def upgrade(cluster):
     cluster.stop("broker", "controller")
-    cluster.start_kafka("jars", "controller", "broker")
+    cluster.start_kafka("4.4", "controller", "broker")
     cluster.await_in_sync()
     for topic in ["upgraded", "downgraded", "cleaned"]:
         cluster.write(topic, "xy", at=10_000)
@@ -266,10 +254,10 @@ def run_check(cluster):
 
 
 def adopt_and_export(cluster, served):
-    cluster.start("controller", cluster.corelog("controller", "--adopt"))
-    check("the removed listener blocks the adoption", "listeners differs" in refusal(cluster.corelog("broker", "--adopt")), True)
+    cluster.start_corelog("controller", "--adopt")
+    check("the removed listener blocks the adoption", "listeners differs" in Node(cluster.config("broker"), "--adopt").refusal(), True)
     cluster.configure("broker", f"{cluster.kraft_broker}listeners={cluster.listener}")
-    cluster.start("broker", cluster.corelog("broker", "--adopt"))
+    cluster.start_corelog("broker", "--adopt")
     cluster.await_in_sync()
     check("Corelog serves what Kafka served", cluster.served(), served)
     check("the removed listener stays closed", is_open(cluster.removed_port), False)
@@ -278,7 +266,7 @@ def adopt_and_export(cluster, served):
 
     listener = f"PLAINTEXT://127.0.0.1:{free_port()}"
     cluster.configure("added", f"{cluster.kraft_broker}node.id=2\nlisteners={listener}\nadvertised.listeners={listener}")
-    cluster.start("added", cluster.corelog("added", f"--cluster-id={cluster.admin.list_topics(timeout=60).cluster_id}"))
+    cluster.start_corelog("added", f"--cluster-id={cluster.admin.list_topics(timeout=60).cluster_id}")
     cluster.await_in_sync(brokers=2)
     replicate = [CORELOG, "cluster", "replicate", "2", "--all-topics", "--execute", "-b", cluster.client["bootstrap.servers"]]
     check("a new replica copies every topic", refusal(replicate), "")
@@ -292,12 +280,12 @@ def adopt_and_export(cluster, served):
     wait_until("the export", lambda: all(export.has_exited() for export in exports))
     check("all nodes are exported", [export.child.poll() for export in exports], [0, 0, 0])
 
-    cluster.start_kafka("jars", *nodes)
+    cluster.start_kafka("4.4", *nodes)
     cluster.await_in_sync(brokers=2)
     check("Kafka serves the same again", cluster.served(), served)
 
 
-def history(directory, keep):
+def history(directory):
     cluster = Cluster(directory)
     migrate(cluster, write_old_formats(cluster))
     upgrade(cluster)
@@ -308,14 +296,10 @@ def history(directory, keep):
         check(f"the check says `{expected}` while Kafka runs", expected in report or report, True)
 
     cluster.stop("broker", "controller")
-    if keep:
-        shutil.copytree(directory, keep)
-        (keep / "broker/served.txt").write_text("\n".join(served) + "\n")
+    if keep := os.environ.get("CORELOG_TEST_KEEP"):
+        shutil.copytree(directory, keep, symlinks=True)
+        Path(keep, "broker/served.txt").write_text("\n".join(served) + "\n")
     adopt_and_export(cluster, served)
 
 
-if __name__ == "__main__":
-    parser = argparse.ArgumentParser()
-    parser.add_argument("--keep", type=Path)
-    parsed = parser.parse_args()
-    run_scenario("adoption-history", lambda directory: history(directory, parsed.keep))
+run_scenario(history)

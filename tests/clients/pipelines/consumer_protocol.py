@@ -1,19 +1,16 @@
-"""One group with members of three clients and both protocols, while members and nodes are killed. See
-../consumer_protocol.sh."""
+"""One group with members of three clients and both protocols, while members and nodes are killed."""
 
 import logging
 import os
 import re
-import shutil
 import subprocess
 import sys
-import tempfile
 import time
 from pathlib import Path
 
 from confluent_kafka import Consumer, KafkaException, Producer
 from confluent_kafka.admin import AdminClient, NewTopic
-from processes import CACHE, KAFKA_JAVA, Process, start_cluster
+from harness import CACHE, KAFKA_JAVA, REFERENCE, Process, require_running, run_scenario, start_cluster
 
 NAME, TOPIC, PARTITIONS = "mixed", "mixed-in", 12
 WAIT_SECONDS = 300
@@ -47,9 +44,9 @@ def owned(member):
 
 
 class Scenario:
-    def __init__(self, system, directory):
+    def __init__(self, directory):
         self.directory, self.started = directory, time.monotonic()
-        self.nodes, self.bootstrap = start_cluster(system, directory, SETTINGS)
+        self.nodes, self.bootstrap = start_cluster([SETTINGS] * 3, REFERENCE)
         self.config = {"bootstrap.servers": self.bootstrap, "reconnect.backoff.max.ms": 500, "logger": logging.getLogger()}
         self.producer = Producer({**self.config, "enable.idempotence": True, "message.timeout.ms": 0})
         self.members, self.written = {}, 0
@@ -57,8 +54,7 @@ class Scenario:
     def wait(self, label, condition):
         deadline = time.monotonic() + WAIT_SECONDS
         while True:
-            for process in filter(Process.has_exited, [*self.nodes, *self.members.values()]):
-                sys.exit(f"FAILED  {process.name} exited:\n{process.tail(20)}")
+            require_running(*self.nodes, *self.members.values())
             try:
                 if result := condition():
                     print(f"ok      {label} (at {time.monotonic() - self.started:.0f} s)")
@@ -147,17 +143,8 @@ class Scenario:
         self.settle("the group reverts when only the classic member is left", "CLASSIC")
 
 
-def main():
-    if sys.argv[1] == "member":
-        librdkafka_member(*sys.argv[2:])
-    directory = Path(tempfile.mkdtemp(prefix="corelog-consumer-protocol-"))
-    logging.basicConfig(filename=directory / "librdkafka-driver.log")
-    print(f"logs are in {directory} until all checks have passed")
-    try:
-        Scenario(sys.argv[1], directory).run()
-    finally:
-        Process.kill_all()
-    shutil.rmtree(directory)
-
-
-main()
+if sys.argv[1:2] == ["member"]:
+    librdkafka_member(*sys.argv[2:])
+else:
+    logging.basicConfig(filename="librdkafka-driver.log")
+    run_scenario(lambda directory: Scenario(directory).run())

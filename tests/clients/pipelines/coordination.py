@@ -13,7 +13,7 @@ from pathlib import Path
 
 from confluent_kafka import Producer
 from confluent_kafka.admin import AdminClient
-from processes import KAFKA_JAVA, Failure, Process, run_scenario, start_cluster, wait_until
+from harness import KAFKA_JAVA, Failure, Process, run_scenario, start_cluster, wait_until
 
 HERE = Path(__file__).resolve().parent
 DOCS = HERE.parents[2] / "docs"
@@ -39,7 +39,7 @@ def find(process, pattern):
 class Scenario:
     def __init__(self, directory):
         self.directory = directory
-        self.nodes, self.bootstrap = start_cluster("corelog", directory, NODE_CONFIGS)
+        self.nodes, self.bootstrap = start_cluster([NODE_CONFIGS] * 3)
         log = logging.getLogger("librdkafka")
         log.addHandler(logging.FileHandler(directory / "librdkafka.log"))
         self.config = {"bootstrap.servers": self.bootstrap, "reconnect.backoff.max.ms": 500, "logger": log}
@@ -51,10 +51,9 @@ class Scenario:
                 (directory / code.split()[1]).write_text(code)
         sources = directory.glob("*.java")
         subprocess.run([*KAFKA_JAVA, "com.sun.tools.javac.Main", "-proc:none", *sources], check=True)
-        (directory / "corelog").symlink_to(Path(os.environ["CORELOG_BIN"]).resolve())
 
     def shell(self, script):
-        environment = {**os.environ, "PATH": f"{self.directory}:{os.environ['PATH']}", "CORELOG_BOOTSTRAP": self.bootstrap}
+        environment = {**os.environ, "CORELOG_BOOTSTRAP": self.bootstrap}
         result = subprocess.run(["bash", "-ec", script], env=environment, capture_output=True, text=True, timeout=300, check=False)
         if result.returncode != 0:
             raise Failure(f"{script}: {result.stderr}")
@@ -69,13 +68,7 @@ class Scenario:
 
     def wait(self, label, processes, condition):
         """Waits for `condition`, while all of `processes` must keep running."""
-        def is_met():
-            for process in filter(Process.has_exited, [*self.nodes, *processes]):
-                raise Failure(f"{process.name} exited with status {process.child.returncode}:\n{process.tail(20)}")
-            return condition()
-
-        wait_until(label, is_met)
-        print(f"ok      {label}")
+        wait_until(label, condition, [*self.nodes, *processes])
 
     def wait_for_exit(self, processes):
         wait_until(f"{processes[0].name} exits", lambda: all(map(Process.has_exited, processes)))
@@ -206,4 +199,4 @@ class Scenario:
             part()
 
 
-run_scenario("coordination", lambda directory: Scenario(directory).run())
+run_scenario(lambda directory: Scenario(directory).run())

@@ -1,21 +1,18 @@
-"""Feeds pipelines continuously while nodes and workers are killed, then checks their output. See ../pipelines.sh."""
+"""Feeds pipelines continuously while nodes and workers are killed, then checks their output. The arguments name them."""
 
 import logging
-import shutil
 import re
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections import Counter
 from concurrent import futures
-from pathlib import Path
 
 from confluent_kafka import ConsumerGroupTopicPartitions, IsolationLevel, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic, OffsetSpec
+from harness import CACHE, JAVA, REFERENCE, Failure, Process, is_in_sync, require_running, run_scenario, start_cluster
 from pipeline import KEYS, PARTITIONS, Pipeline, Reader
-from processes import CACHE, JAVA, Process, start_cluster
 
 WAIT_SECONDS = 600
 REQUEST_SECONDS = 5
@@ -34,14 +31,10 @@ group.streams.session.timeout.ms=15000
 """
 
 
-class Failure(Exception):
-    pass
-
-
 class Scenario:
-    def __init__(self, system, names, directory):
+    def __init__(self, names, directory):
         self.started = time.monotonic()
-        self.nodes, self.bootstrap = start_cluster(system, directory, STREAMS_SETTINGS)
+        self.nodes, self.bootstrap = start_cluster([STREAMS_SETTINGS] * 3, REFERENCE)
         self.pipelines = [Pipeline(name, self.bootstrap, directory) for name in names]
         self.workers = [worker for pipeline in self.pipelines for worker in pipeline.workers]
         self.log = logging.getLogger("librdkafka")
@@ -75,8 +68,7 @@ class Scenario:
         for pipeline in self.pipelines:
             if pipeline.reader:
                 pipeline.reader.poll()
-        for node in filter(Process.has_exited, self.nodes):
-            raise Failure(f"{node.name} exited with status {node.child.returncode}:\n{node.tail(20)}")
+        require_running(*self.nodes)
         for worker in filter(Process.has_exited, self.workers):
             self.exits[worker] += 1
             if self.exits[worker] > EXITS_MAX:
@@ -112,12 +104,7 @@ class Scenario:
         print(f"ok      progress {label} (at {time.monotonic() - self.started:.0f} s)")
 
     def wait_for_replicas(self):
-        def is_in_sync():
-            metadata = self.admin.list_topics(timeout=REQUEST_SECONDS)
-            partitions = [partition for topic in metadata.topics.values() for partition in topic.partitions.values()]
-            return len(metadata.brokers) == 3 and all(len(partition.isrs) == 3 for partition in partitions)
-
-        self.wait("all replicas are in sync", is_in_sync)
+        self.wait("all replicas are in sync", lambda: is_in_sync(self.admin))
 
     def end_offsets(self, topic, isolation=IsolationLevel.READ_UNCOMMITTED):
         request = {TopicPartition(topic, index): OffsetSpec.latest() for index in range(PARTITIONS)}
@@ -257,17 +244,4 @@ class Scenario:
             raise Failure(f"{self.failures} checks")
 
 
-def main():
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
-    directory = Path(tempfile.mkdtemp(prefix="corelog-pipelines-"))
-    try:
-        Scenario(sys.argv[1], sys.argv[2:], directory).run()
-    except (Failure, KafkaException) as failure:
-        print(f"FAILED  {failure}\n        logs and data are in {directory}")
-        sys.exit(1)
-    finally:
-        Process.kill_all()
-    shutil.rmtree(directory)
-
-
-main()
+run_scenario(lambda directory: Scenario(sys.argv[1:], directory).run())

@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaError, KafkaException, TopicPartition
-from processes import CACHE, JAVA, Process, free_port
+from harness import CACHE, JAVA, Process, free_port
 
 PARTITIONS = 4
 KEYS = 16

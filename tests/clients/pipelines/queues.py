@@ -1,4 +1,4 @@
-"""Share groups while nodes and members are killed. See ../queue_faults.sh.
+"""Share groups while nodes and members are killed.
 
 Each client has a group of its own on the same topic. A worker rejects multiples of 50, releases the first delivery of
 multiples of 7, accepts the rest, and prints `accept VALUE DELIVERY_COUNT` before it sends an acceptance.
@@ -15,7 +15,7 @@ from pathlib import Path
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, NewTopic, ResourceType
-from processes import CACHE, KAFKA_JAVA, Failure, Process, run_scenario, start_cluster
+from harness import CACHE, KAFKA_JAVA, REFERENCE, Failure, Process, is_in_sync, require_running, run_scenario, start_cluster
 
 HERE = Path(__file__).resolve().parent
 WAIT_SECONDS = 300
@@ -41,8 +41,8 @@ COMMANDS = {
 
 
 class Scenario:
-    def __init__(self, system, directory):
-        self.nodes, bootstrap = start_cluster(system, directory, NODE_CONFIGS)
+    def __init__(self, directory):
+        self.nodes, bootstrap = start_cluster([NODE_CONFIGS] * 3, REFERENCE)
         log = logging.getLogger("librdkafka")
         log.addHandler(logging.FileHandler(directory / "librdkafka.log"))
         self.config = {"bootstrap.servers": bootstrap, "reconnect.backoff.max.ms": 500, "logger": log}
@@ -59,8 +59,7 @@ class Scenario:
             for message in self.reader.consume(1000, 0.2):
                 if not message.error():
                     self.dead_letters[dict(message.headers())["__dlq.errors.group"].decode()].add(int(message.value()))
-            for process in filter(Process.has_exited, [*self.nodes, *self.workers.values()]):
-                raise Failure(f"{process.name} exited with status {process.child.returncode}:\n{process.tail(20)}")
+            require_running(*self.nodes, *self.workers.values())
             try:
                 if condition():
                     return
@@ -86,12 +85,7 @@ class Scenario:
         print(f"ok      all {self.produced} records are accepted or dead-lettered {label}")
 
     def wait_for_replicas(self):
-        def is_in_sync():
-            metadata = AdminClient(self.config).list_topics(timeout=5)
-            partitions = [partition for topic in metadata.topics.values() for partition in topic.partitions.values()]
-            return len(metadata.brokers) == 3 and all(len(partition.isrs) == 3 for partition in partitions)
-
-        self.wait("all replicas are in sync", is_in_sync)
+        self.wait("all replicas are in sync", lambda: is_in_sync(AdminClient(self.config)))
 
     def start(self):
         self.wait_for_replicas()
@@ -152,4 +146,4 @@ class Scenario:
         return all(lag(name) == [0] * PARTITIONS for name in COMMANDS)
 
 
-run_scenario("queues", lambda directory: Scenario(sys.argv[1], directory).run())
+run_scenario(lambda directory: Scenario(directory).run())

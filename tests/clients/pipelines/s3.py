@@ -4,12 +4,13 @@ import http.client
 import itertools
 import os
 import re
+import shutil
 import subprocess
 import threading
 import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from processes import Process, free_port
+from harness import CACHE, Process, free_port
 
 KEY, SECRET, BUCKET = "testkey", "testsecret", "test"
 LOST_RESPONSE_PERIOD = 17
@@ -19,7 +20,8 @@ class SeaweedFs(Process):
     def __init__(self, directory):
         (directory / "seaweedfs").mkdir()
         self.port = free_port()
-        command = ["env", f"AWS_ACCESS_KEY_ID={KEY}", f"AWS_SECRET_ACCESS_KEY={SECRET}", "weed", "server", "-dir=seaweedfs"]
+        weed = shutil.which("weed") or CACHE / "seaweedfs-4.18/bin/weed"
+        command = ["env", f"AWS_ACCESS_KEY_ID={KEY}", f"AWS_SECRET_ACCESS_KEY={SECRET}", weed, "server", "-dir=seaweedfs"]
         command += ["-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-master.telemetry=false", "-master.volumeSizeLimitMB=64", "-volume.max=30"]
         command += ["-s3", f"-s3.port={self.port}", f"-s3.port.grpc={free_port()}", "-s3.port.iceberg=0"]
         command += [f"-{part}.port{kind}={free_port()}" for part in ("master", "volume", "filer") for kind in ("", ".grpc")]
@@ -39,7 +41,7 @@ class SeaweedFs(Process):
 
 
 class Proxy(ThreadingHTTPServer):
-    """Delays requests, drops the responses to some writes, and sends the objects under slow/ at one byte in five seconds."""
+    """Drops the responses to some writes, and sends the objects under slow/ at one byte in five seconds."""
 
     daemon_threads = True
     request_queue_size = 128
@@ -47,7 +49,6 @@ class Proxy(ThreadingHTTPServer):
     def __init__(self, store_port):
         super().__init__(("127.0.0.1", free_port()), Forwarder)
         self.store_port = store_port
-        self.latency_seconds = 0
         self.requests = []
         self.writes = itertools.count(1)
         self.lost_responses = 0
@@ -71,7 +72,6 @@ class Forwarder(BaseHTTPRequestHandler):
     def forward(self):
         proxy = self.server
         proxy.requests.append((self.command, self.path, {name.lower() for name in self.headers}))
-        time.sleep(proxy.latency_seconds)
         store = http.client.HTTPConnection("127.0.0.1", proxy.store_port)
         store.request(self.command, self.path, self.rfile.read(int(self.headers.get("content-length", 0))), dict(self.headers))
         response = store.getresponse()

@@ -1,4 +1,4 @@
-"""Tiered storage on an S3 server while nodes and the store are killed. See ../tiering.sh.
+"""Tiered storage on an S3 server while nodes and the store are killed.
 
 The behaviour of `object_store` that the checks name was observed with its version 0.14.2.
 """
@@ -10,7 +10,7 @@ import subprocess
 from collections import Counter
 
 from confluent_kafka import OFFSET_BEGINNING, Consumer, Producer, TopicPartition
-from processes import CACHE, CORELOG, JAVA, Failure, Process, free_port, run_scenario, start_cluster, wait_until
+from harness import CACHE, CORELOG, JAVA, Failure, Process, free_port, is_in_sync, run_scenario, start_cluster, wait_until
 from s3 import BUCKET, SECRET, Proxy, SeaweedFs
 
 KAFKA_TOOL = [*JAVA, "-Xmx256m", "-cp", f"{CACHE}/jars/*"]
@@ -85,12 +85,7 @@ class Scenario:
         self.wait("the bucket is created", lambda: self.store.request("PUT") is not None)
 
     def wait(self, label, condition):
-        def checked():
-            for process in filter(Process.has_exited, [self.store, *self.nodes]):
-                raise Failure(f"{process.name} exited with status {process.child.returncode}:\n{process.tail(20)}")
-            return condition()
-
-        wait_until(label, checked)
+        wait_until(label, condition, [self.store, *self.nodes])
 
     def corelog(self, *arguments):
         result = subprocess.run([CORELOG, *map(str, arguments), "--bootstrap", self.bootstrap], capture_output=True, text=True, check=False)
@@ -98,20 +93,14 @@ class Scenario:
             raise Failure(f"corelog {arguments}: {result.stderr}")
         return result.stdout
 
-    def start_nodes(self, directory, settings=""):
-        directory.mkdir()
-        self.nodes, self.bootstrap = start_cluster("corelog", directory, NODE_CONFIGS + settings)
+    def start_nodes(self, prefix, settings=""):
+        self.nodes, self.bootstrap = start_cluster([NODE_CONFIGS + settings] * 3, prefix=prefix)
         self.config = {"bootstrap.servers": self.bootstrap, "reconnect.backoff.max.ms": 500, "log_level": 0, "error_cb": lambda _: None}
         self.producer = Producer({**self.config, "enable.idempotence": True, "message.timeout.ms": 0})
         self.wait_for_replicas()
 
     def wait_for_replicas(self):
-        def is_in_sync():
-            metadata = self.producer.list_topics(timeout=5)
-            partitions = [partition for topic in metadata.topics.values() for partition in topic.partitions.values()]
-            return len(metadata.brokers) == 3 and all(len(partition.isrs) == 3 for partition in partitions)
-
-        self.wait("all replicas are in sync", is_in_sync)
+        self.wait("all replicas are in sync", lambda: is_in_sync(self.producer))
 
     def wait_for_uploads(self):
         def local_bytes():
@@ -155,11 +144,11 @@ class Scenario:
         for node in self.nodes:
             self.produce(node.kill)
             if node is self.nodes[1]:
-                shutil.rmtree(node.log.with_suffix(""))
+                shutil.rmtree(self.directory / node.name)
             node.start()
             self.wait_for_replicas()
         self.wait_for_uploads()
-        expect("the emptied node starts after the remote log", "after its remote log" in self.nodes[1].log.read_text())
+        expect("the emptied node starts after the remote log", "after its remote log" in self.nodes[1].output())
         Readers(self).expect_all("after each node was killed")
 
     def kill_store(self):
@@ -177,7 +166,7 @@ class Scenario:
         # The library's retries end after seconds, so the brokers must have their own.
         def has_failed_twice():
             readers.poll()
-            return max(node.log.read_text().rpartition("== started")[2].count("/index: ") for node in self.nodes) >= 2
+            return max(node.output().count("/index: ") for node in self.nodes) >= 2
 
         self.wait("reads have failed for ten seconds", has_failed_twice)
         self.store.start()
@@ -202,7 +191,7 @@ class Scenario:
             node.kill()
 
         old_keys = self.topic_keys()
-        self.start_nodes(self.directory / "restored", "corelog.remote.restore.enable=true\n")
+        self.start_nodes("restored", "corelog.remote.restore.enable=true\n")
         first = len(self.proxy.requests)
         self.corelog("restore", "--from", URL)
         expect("the restore downloads no records", not any(path.endswith(".log") for _, path, _ in self.proxy.requests[first:]))
@@ -237,7 +226,7 @@ class Scenario:
         slow = start_check(f"s3://{BUCKET}/slow")
         Process.children.append(slow)
 
-        self.start_nodes(self.directory / "first")
+        self.start_nodes("first")
         self.corelog("topic", "create", TOPIC, "--partitions", PARTITIONS, *(f"--config={config}" for config in TOPIC_CONFIGS))
         self.kill_nodes()
         expect_check("a download that never ends", slow, "cannot read from", "no complete response within 60 s")
@@ -246,4 +235,4 @@ class Scenario:
         self.check_requests()
 
 
-run_scenario("tiering", lambda directory: Scenario(directory).run())
+run_scenario(lambda directory: Scenario(directory).run())

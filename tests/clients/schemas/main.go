@@ -1,4 +1,4 @@
-// The Go side of schemas.sh: franz-go with pkg/sr. See scenario.py for the protocol.
+// The Go worker: franz-go with pkg/sr. See scenario.py for the protocol.
 //
 // pkg/sr has the registry client and the wire format, and leaves the encodings to other libraries.
 package main

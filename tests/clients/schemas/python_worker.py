@@ -1,4 +1,4 @@
-"""The Python side of schemas.sh: confluent-kafka. See scenario.py for the protocol."""
+"""The Python worker: confluent-kafka. See scenario.py for the protocol."""
 
 import importlib
 import json

@@ -1,4 +1,4 @@
-"""Records with schemas, exchanged between clients while nodes are killed. See ../schemas.sh.
+"""Records with schemas, exchanged between clients while nodes are killed.
 
 Each client is a worker that reads one JSON request per line, with `brokers`, `registry`, `topic`, `format`, `schema`, `imports`
 and, for Protobuf, the directory `generated` with protoc's output. It creates new clients for each, so that nothing is cached.
@@ -21,7 +21,7 @@ from pathlib import Path
 from confluent_kafka import Producer
 
 import built_in
-from processes import CACHE, Failure, Process, free_port, run_scenario, start_cluster, wait_until
+from harness import CACHE, Failure, Process, free_port, run_scenario, start_cluster, wait_until
 
 HERE = Path(__file__).resolve().parent
 WAIT_SECONDS = 300
@@ -141,7 +141,7 @@ class Scenario:
     def __init__(self, directory):
         self.directory = directory
         addresses = [f"127.0.0.1:{free_port()}" for _ in range(3)]
-        self.nodes, brokers = start_cluster("corelog", directory, arguments=[["--schema-registry", it] for it in addresses])
+        self.nodes, brokers = start_cluster([f"corelog.schema.registry.listener={it}" for it in addresses])
         self.urls = [f"http://{address}" for address in addresses]
         self.target = {"brokers": brokers, "registry": ",".join(self.urls)}
         self.clients = {
@@ -254,7 +254,7 @@ class Scenario:
             return []
 
     def run(self):
-        wait_until("the nodes are ready", lambda: all("\nready " in node.log.read_text() for node in self.nodes))
+        wait_until("the nodes are ready", lambda: all(node.output().startswith("ready ") for node in self.nodes))
         for format in FORMATS:
             corelog(self.target, "topic", "create", format.lower(), "--partitions", "1")
 
@@ -285,4 +285,4 @@ class Scenario:
             print(f"ok      node {victim + 1} has all versions after its restart")
 
 
-run_scenario("schemas", lambda directory: Scenario(directory).run())
+run_scenario(lambda directory: Scenario(directory).run())

@@ -1,4 +1,4 @@
-// The JavaScript side of schemas.sh. See scenario.py for the protocol.
+// The JavaScript worker. See scenario.py for the protocol.
 //
 // usage: node worker.js confluent    @confluentinc/schemaregistry
 //        node worker.js kafkajs      @kafkajs/confluent-schema-registry

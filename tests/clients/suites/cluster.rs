@@ -1,8 +1,11 @@
 //! Kafka's cluster tools against three nodes, which are configured with Kafka's own keys.
 
-use crate::node::{Node, small};
+use crate::node::{Node, cluster_member, configure_cluster};
 use crate::output::{Output, eventually, regex, sorted};
 use crate::suite::Suite;
+
+const PROPERTIES: &str = "replica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector
+auto.leader.rebalance.enable=false";
 
 #[test]
 #[ignore = "full tier"]
@@ -33,23 +36,10 @@ fn tools() {
     tool(suite, "ClusterTool unregister --id 3").fails("BrokerIdNotRegisteredException");
 }
 
-fn start(suite: &Suite) -> Vec<Node> {
-    suite.reserve_ports(&["client1", "client2", "client3", "peer1", "peer2", "peer3"]);
-    suite.set("bootstrap", "127.0.0.1:$client1,127.0.0.1:$client2,127.0.0.1:$client3");
-    suite.set("peers", "127.0.0.1:$peer1,127.0.0.1:$peer2,127.0.0.1:$peer3");
-    suite.set("voters", [1, 2, 3].map(|id| format!("{id}@127.0.0.1:$peer{id}:node{id}AAAAAAAAAAAAAAAAA")).join(","));
-
-    let mut nodes = Vec::new();
-    for (id, rack) in [(1, "a"), (2, "b"), (3, "c")] {
-        suite.set("id", id);
-        suite.set("rack", rack);
-        suite.set("client", format!("127.0.0.1:$client{id}"));
-        suite.set("peer", format!("127.0.0.1:$peer{id}"));
-        let file = format!("{id}.properties");
-        suite.write(&file, include_str!("../configs/cluster.properties"));
-        let options = small().cores(1).argument("--log=info,glommio=error");
-        nodes.push(Node::spawn(suite, &file, options, "--initial-controllers $voters"));
-    }
+fn start(suite: &Suite) -> [Node; 3] {
+    let properties = ["a", "b", "c"].map(|rack| format!("broker.rack={rack}\n{PROPERTIES}\n"));
+    let files = configure_cluster(suite, "node", &properties);
+    let mut nodes = files.map(|file| Node::spawn(suite, &file, cluster_member(), "--initial-controllers $voters"));
     nodes.iter_mut().for_each(Node::wait_ready);
     nodes
 }
@@ -180,7 +170,7 @@ fn change_voters(suite: &Suite) {
 
     // The tool reads the directory id from meta.properties, which only Kafka's data directories have.
     suite.write("meta.properties", format!("version=1\ncluster.id=unused\nnode.id={id}\ndirectory.id={directory}"));
-    suite.write("add.properties", suite.read(&format!("{id}.properties")) + "log.dirs=$dir");
+    suite.write("add.properties", suite.read(&format!("node-{id}.properties")) + "log.dirs=$dir");
     let add = "--command-config add.properties add-controller";
     quorum(suite, add).shows(&format!("^Added controller {id} with directory id {directory}"));
     eventually(["123", ""], || members(suite));

@@ -127,5 +127,5 @@ fn schedule_partitioners(suite: &Suite) {
 #[test]
 #[ignore = "full tier"]
 fn coordination() {
-    Suite::new().check("CLIENTS_CACHE=$cache python -u $clients/pipelines/coordination.py");
+    crate::scenario::run(Suite::new(), "pipelines/coordination.py");
 }

@@ -1,6 +1,6 @@
 //! Migrates a loaded Apache Kafka to Corelog, over SASL_SSL on both sides. The tool is killed and Kafka restarts meanwhile.
 
-use crate::node::{KAFKA_DEFAULTS, Node, configured, small};
+use crate::node::{KAFKA_DEFAULTS, Node, configured, format_kafka, small};
 use crate::suite::Suite;
 
 const SOURCE: &str = "log.dirs=$dir/kafka
@@ -26,10 +26,7 @@ fn from_kafka() {
 #[ignore = "long tier"]
 fn from_kafka_3_9_long_tier() {
     let suite = Suite::new();
-    suite.check(". $clients/dependencies.sh; download_jars $clients/java/kafka-3.9/pom.xml $cache/kafka-3.9");
-    suite.write("options", "-Xmx512m -XX:+UseSerialGC -XX:TieredStopAtLevel=1");
-    suite.set("java_options", "options");
-    suite.set("CLASSPATH", "$cache/kafka-3.9/*");
+    suite.select_kafka("3.9");
     migrate(&suite, "$clients/java/Migration.java", false);
 }
 
@@ -51,7 +48,8 @@ fn migrate(suite: &Suite, program: &str, has_share_groups: bool) {
     );
     configure(suite, "source", "reader", &[KAFKA_DEFAULTS, SOURCE].concat());
     configure(suite, "target", "admin", "");
-    let mut source = Node::kafka(suite, "source", "");
+    format_kafka(suite, "source", "");
+    let mut source = Node::kafka(suite, "source");
     let mut target = configured(suite, "target", small().cores(1)).start();
     let mut applications = suite.spawn_piped(format!("exec java @$java_options {program} $source $target"));
     let mut step = |method: &str, expected: &str| assert_eq!(applications.ask(method), expected, "{method}");

@@ -1,9 +1,12 @@
 //! The brokers of the suites: Corelog from the harness, or Apache Kafka to verify the expectations.
 
 use std::net::TcpStream;
+use std::process::ExitStatus;
 
 use corelog_harness::broker::{ANY_PORT, Broker, Options, http_get};
 use corelog_harness::{env_number, wait_until, without_io_uring};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 
 use crate::output::{eventually, regex};
 use crate::suite::{Process, Suite};
@@ -17,7 +20,8 @@ transaction.state.log.min.isr=1
 share.coordinator.state.topic.replication.factor=1
 share.coordinator.state.topic.min.isr=1
 ";
-const START_KAFKA: &str = "exec java @$java_options ${KAFKA_OPTS-} kafka.Kafka";
+/// Prints the process ID of the JVM first.
+const START_KAFKA: &str = "echo $$; exec java @$java_options ${KAFKA_OPTS-} kafka.Kafka";
 
 /// Returns whether `CORELOG_TEST_KAFKA=1` selects Apache Kafka.
 pub(crate) fn is_kafka() -> bool {
@@ -27,6 +31,11 @@ pub(crate) fn is_kafka() -> bool {
 /// Returns options for two shards with little memory.
 pub(crate) fn small() -> Options {
     Options::new().cores(2).argument("--memory=256M").set("corelog.journal.file.bytes", "8388608")
+}
+
+/// Returns options for one node of several, which logs its elections.
+pub(crate) fn cluster_member() -> Options {
+    small().cores(1).argument("--log=info,glommio=error")
 }
 
 /// A broker that is configured by a properties file with Kafka's keys.
@@ -57,18 +66,21 @@ impl Node {
     /// Starts a node from a file. `options` apply to Corelog, and `format_options` to `kafka-storage format`.
     pub(crate) fn spawn(suite: &Suite, file: &str, options: Options, format_options: &str) -> Self {
         if is_kafka() {
-            return Self::kafka(suite, file, format_options);
+            format_kafka(suite, file, format_options);
+            return Self::kafka(suite, file);
         }
+        Self::corelog(suite, file, options)
+    }
+
+    pub(crate) fn corelog(suite: &Suite, file: &str, options: Options) -> Self {
         let options = configured(suite, file, options).set("log.dirs", &property(suite, file, "^log.dirs=(.*)"));
         Self::Corelog(Box::new(options.spawn(ANY_PORT)))
     }
 
-    /// Formats and starts a node of Apache Kafka.
-    pub(crate) fn kafka(suite: &Suite, file: &str, format_options: &str) -> Self {
-        let format = "java @$java_options kafka.tools.StorageTool format -t AAAAAAAAAAAAAAAAAAAAAA";
-        suite.run(format!("{format} -c {file} {format_options}")).succeeds();
+    /// Starts a node of Apache Kafka on formatted directories.
+    pub(crate) fn kafka(suite: &Suite, file: &str) -> Self {
         let process = suite.spawn(format!("{START_KAFKA} {file}"));
-        Self::Kafka { process, file: file.to_owned(), address: property(suite, file, "^listeners=.*?//(.*?),") }
+        Self::Kafka { process, file: file.to_owned(), address: property(suite, file, "^listeners=.*?//([0-9.:a-z]*)") }
     }
 
     pub(crate) fn wait_ready(&mut self) {
@@ -94,6 +106,29 @@ impl Node {
         self.wait_ready();
     }
 
+    /// Sends a signal, unless the node has exited.
+    pub(crate) fn signal(&mut self, signal: Signal) {
+        if self.exit_status().is_some() {
+            return;
+        }
+        match self {
+            Self::Corelog(broker) => broker.signal(signal),
+            Self::Kafka { process, .. } => {
+                process.wait_for_line("^[0-9]+$");
+                let id = process.stdout().lines().next().and_then(|line| line.parse().ok());
+                // The JVM may have exited meanwhile.
+                let _ = kill(Pid::from_raw(id.expect("a process ID")), signal);
+            }
+        }
+    }
+
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+        match self {
+            Self::Corelog(broker) => broker.exit_status(),
+            Self::Kafka { process, .. } => process.exit_status(),
+        }
+    }
+
     pub(crate) fn log(&self) -> String {
         match self {
             Self::Corelog(broker) => broker.stdout() + &broker.stderr(),
@@ -108,6 +143,32 @@ impl Node {
             eventually(true, || regex(pattern).is_match(&self.log()));
         }
     }
+}
+
+/// Runs `kafka-storage format`.
+pub(crate) fn format_kafka(suite: &Suite, file: &str, options: &str) {
+    let format = "java @$java_options kafka.tools.StorageTool format -t AAAAAAAAAAAAAAAAAAAAAA";
+    suite.run(format!("{format} -c {file} {options}")).succeeds();
+}
+
+/// Writes the properties of three nodes, with further ones for each, and returns the names of the files.
+///
+/// Node 1 has `PREFIX-1.properties` and the directory `PREFIX-1`. Sets `$bootstrap`, and `$voters` for [`format_kafka`].
+pub(crate) fn configure_cluster(suite: &Suite, prefix: &str, properties: &[String; 3]) -> [String; 3] {
+    suite.reserve_ports(&["client1", "client2", "client3", "peer1", "peer2", "peer3"]);
+    suite.set("bootstrap", "127.0.0.1:$client1,127.0.0.1:$client2,127.0.0.1:$client3");
+    suite.set("peers", "127.0.0.1:$peer1,127.0.0.1:$peer2,127.0.0.1:$peer3");
+    suite.set("voters", [1, 2, 3].map(|id| format!("{id}@127.0.0.1:$peer{id}:node{id}AAAAAAAAAAAAAAAAA")).join(","));
+
+    [1, 2, 3].map(|id| {
+        suite.set("id", id);
+        suite.set("name", format!("{prefix}-{id}"));
+        suite.set("client", format!("127.0.0.1:$client{id}"));
+        suite.set("peer", format!("127.0.0.1:$peer{id}"));
+        let file = suite.expand("$name.properties");
+        suite.write(&file, [include_str!("../configs/cluster.properties"), &properties[id - 1]].concat());
+        file
+    })
 }
 
 fn property(suite: &Suite, file: &str, pattern: &str) -> String {

@@ -6,7 +6,7 @@ use std::fmt::Display;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::UNIX_EPOCH;
 
 use corelog_harness::broker::{binary, new_work_dir};
@@ -20,6 +20,9 @@ use crate::output::{Output, eventually, regex};
 
 /// Kafka's console producer. Its default request timeout of 1.5 s is shorter than a slow fsync.
 pub(crate) const CONSOLE_PRODUCER: &str = "ConsoleProducer --request-timeout-ms 30000";
+
+/// The version of `java/pom.xml`.
+const LATEST_KAFKA: &str = "4.4";
 
 /// Runs commands in a temporary directory, with `corelog` and the pinned `python` on the path.
 ///
@@ -54,7 +57,7 @@ impl Suite {
         let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().expect("the target directory");
         suite.set("CARGO_TARGET_DIR", target.display());
         suite.set("cache", target.join("clients").display());
-        suite.set("java_options", "$cache/java/options");
+        suite.select_kafka(LATEST_KAFKA);
         suite.install("java");
         suite.install("venv");
 
@@ -68,6 +71,21 @@ impl Suite {
     /// Calls an installer of `dependencies.sh`.
     pub(crate) fn install(&self, name: &str) {
         self.spawn(format!(". $clients/dependencies.sh; install_{name}")).wait().succeeds();
+    }
+
+    /// Makes `java @$java_options` run a version of Kafka, such as `3.9`. Installs an older one if necessary.
+    pub(crate) fn select_kafka(&self, version: &str) {
+        if version == LATEST_KAFKA {
+            return self.set("java_options", "$cache/java/options");
+        }
+        self.install(&format!("kafka {version}"));
+        self.set("java_options", "$clients/configs/java.options");
+        self.set("CLASSPATH", format!("$cache/kafka-{version}/*"));
+    }
+
+    /// Sets whether the working directory outlives the test.
+    pub(crate) fn keep_directory(&mut self, is_kept: bool) {
+        self.dir.disable_cleanup(is_kept);
     }
 
     /// Sets a variable, which later processes also have in their environment. The value may refer to others.
@@ -197,9 +215,22 @@ impl Process {
 
     /// Writes a line to a piped command, and returns the line with which it responds.
     pub(crate) fn ask(&mut self, line: &str) -> String {
+        self.write_line(line);
+        self.read_line().expect("the command has exited")
+    }
+
+    pub(crate) fn write_line(&mut self, line: &str) {
         writeln!(self.child.stdin.as_mut().expect("piped"), "{line}").expect("write to the command");
-        let response = BufReader::new(self.child.stdout.as_mut().expect("piped")).lines().next();
-        response.expect("the command has exited").expect("read from the command")
+    }
+
+    /// Reads a line of a piped command, which must then wait for input. Returns `None` once it has exited.
+    pub(crate) fn read_line(&mut self) -> Option<String> {
+        let line = BufReader::new(self.child.stdout.as_mut().expect("piped")).lines().next();
+        line.transpose().expect("read from the command")
+    }
+
+    pub(crate) fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().expect("poll the command")
     }
 
     #[track_caller]

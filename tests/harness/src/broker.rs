@@ -326,9 +326,8 @@ impl Broker {
 
     /// Restarts a stopped broker without waiting for it.
     pub fn respawn(&mut self, address: SocketAddr) {
+        assert!(self.exit_status().is_some(), "the broker is still running");
         let process = self.process_mut();
-        let ended = process.child.try_wait().expect("poll the child");
-        assert!(ended.is_some(), "the broker is still running");
         process.child = spawn(&process.options, process.dir.path(), address);
     }
 
@@ -355,6 +354,11 @@ impl Broker {
     /// Waits for the exit. On timeout, kills the broker and returns `None`.
     pub fn wait_for_exit(&mut self, timeout: Duration) -> Option<ExitStatus> {
         wait_or_kill(&mut self.process_mut().child, timeout)
+    }
+
+    /// Returns the exit status, or `None` while the broker runs.
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.process_mut().child.try_wait().expect("poll the child")
     }
 
     /// Sends a signal.
@@ -486,7 +490,13 @@ fn spawn(options: &Options, dir: &Path, listen: SocketAddr) -> Child {
     let sets_log_dirs = options.arguments.iter().any(|given| given.starts_with("log.dirs="));
     let data_dir = (!sets_log_dirs).then(|| options.data_dir.clone().unwrap_or_else(|| data_dir(dir)));
     let cores = options.cores.map(|cores| format!("--cores={cores}"));
-    command(options, dir)
+
+    // No test may reach the developer's own object store.
+    let mut command = command(options, dir);
+    for (name, _) in std::env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"AWS_")) {
+        command.env_remove(name);
+    }
+    command
         .arg("start")
         .args(data_dir.iter().flat_map(|dir| [Path::new("--data-dir"), dir]))
         .args(cores)

@@ -1,4 +1,4 @@
-//! Tiered storage with a `file://` store. `tests/clients/tiering.sh` covers S3 and third-party clients.
+//! Tiered storage with a `file://` store. `tests/clients/pipelines/tiering.py` covers S3 and third-party clients.
 //!
 //! "Kafka" refers to responses observed from Apache Kafka 4.4.0 with a RemoteStorageManager on a file system.
 

@@ -1,4 +1,4 @@
-//! Adopts directories that Kafka 4.4.0 has written, and exports them again. `tests/clients/adoption.sh` runs Kafka on the result.
+//! Adopts directories that Kafka 4.4.0 has written, and exports them again. `tests/clients/pipelines/adoption.py` runs Kafka on the result.
 //!
 //! In the stopped and the killed fixture, `orders` has three segments. Each has four records of an idempotent producer, a committed transaction and an
 //! aborted one. A further transaction is open at offset 24, and DeleteRecords has removed two records. `users` is compacted, `empty` has

@@ -1,4 +1,4 @@
-//! `corelog schema`, and schemas in `corelog produce`, `corelog consume` and the console. `tests/clients/schemas.sh` checks
+//! `corelog schema`, and schemas in `corelog produce`, `corelog consume` and the console. `tests/clients/schemas` checks
 //! the encodings against other clients.
 
 use corelog_harness::broker::{Broker, Options};

@@ -32,7 +32,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
     }
 
     let mut failed = Vec::new();
-    if plan.filterset().is_some() || plan.includes("engines") {
+    if plan.filterset().is_some() {
         let has_warnings = build(&runner)?;
         if has_warnings && plan.includes("lints") {
             failed.push("the build has warnings");
@@ -83,6 +83,7 @@ fn run_queue(runner: &Runner<'_>, stages: &str) -> Result<()> {
         ("long_tier", is_long),
         ("needs_root", machine::has_root(runner)),
         ("needs_io_uring", machine::has_io_uring(runner)),
+        ("needs_seaweedfs", is_long && (runner.is_installed("weed") || runner.is_installed("micromamba"))),
         ("needs_baseline", Path::new("perf/regression/baseline").join(ARCH).exists()),
     ] {
         if !is_met {

@@ -49,32 +49,6 @@ mod counts {
     }
 }
 
-mod pipelines {
-    #[test]
-    #[ignore = "full tier"]
-    fn exactly_once() {
-        super::run("tests/clients/pipelines.sh");
-    }
-
-    #[test]
-    #[ignore = "full tier"]
-    fn queue_faults() {
-        super::run("tests/clients/queue_faults.sh");
-    }
-
-    #[test]
-    #[ignore = "full tier"]
-    fn adoption() {
-        super::run("tests/clients/adoption.sh");
-    }
-
-    #[test]
-    #[ignore = "full tier"]
-    fn adoption_after_zookeeper() {
-        super::run("tests/clients/adoption_history.sh");
-    }
-}
-
 mod upstream {
     #[test]
     #[ignore = "full tier"]

@@ -552,7 +552,8 @@ fn ignored_tests_name_their_requirement() {
             let Some(reason) = line.trim().strip_prefix("#[ignore = \"").and_then(|rest| rest.split('"').next()) else {
                 continue;
             };
-            let is_known = ["long tier", "needs root", "needs io_uring", "needs baseline"].contains(&reason);
+            let is_known =
+                ["long tier", "needs root", "needs io_uring", "needs baseline", "needs seaweedfs"].contains(&reason);
             if reason != "full tier" && !(is_known && next.contains(&format!("_{}(", reason.replace(' ', "_")))) {
                 violations.push(format!("{path}: {next}: the name must end with a known requirement, here '{reason}'"));
             }

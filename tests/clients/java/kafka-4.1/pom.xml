@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Pins a broker whose directories ../../adoption.sh adopts. -->
+<!-- Pins a broker whose directories ../../pipelines/adoption.py adopts. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>corelog</groupId>

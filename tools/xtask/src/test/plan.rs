@@ -9,7 +9,7 @@ usage: tests/run [full | long] [STAGE...] [-- NEXTEST_ARGUMENT...]
 
   (default)  stage: tests. Needs only Rust and a C compiler, and installs nothing.
   full       stages: packages tests clients pipelines upstream lints counts. CI runs them in two jobs.
-  long       the same with complete test matrices, then: doctests docs audit packaging engines crash mutants miri fuzz soak.
+  long       the same with complete test matrices, then: doctests docs audit packaging crash mutants miri fuzz soak.
 
 The packages stage installs missing Debian packages. The full and long tiers run under cargo-nextest, which writes the time and
 the output of each test to target/nextest/PROFILE/junit.xml.";
@@ -45,7 +45,6 @@ const STAGES: &[(&str, Tier)] = &[
     ("docs", Tier::Long),
     ("audit", Tier::Long),
     ("packaging", Tier::Long),
-    ("engines", Tier::Long),
     ("crash", Tier::Long),
     ("mutants", Tier::Long),
     ("miri", Tier::Long),
@@ -105,10 +104,8 @@ impl Plan {
         for stage in &self.stages {
             match stage.as_str() {
                 "tests" => sets.push("not (binary(clients) | binary(checks))".to_owned()),
-                "clients" => sets.push("(binary(clients) - test(/^migration::/))".to_owned()),
-                "pipelines" => {
-                    sets.push("(binary(/^(checks|clients)$/) & test(/^(pipelines|migration)::/))".to_owned())
-                }
+                "clients" => sets.push("(binary(clients) - test(/^(pipelines|migration)::/))".to_owned()),
+                "pipelines" => sets.push("(binary(clients) & test(/^(pipelines|migration)::/))".to_owned()),
                 "upstream" | "lints" | "counts" => sets.push(format!("binary(checks) & test(/^{stage}::/)")),
                 _ => {}
             }
@@ -133,7 +130,7 @@ mod tests {
         assert_eq!(stages("full").unwrap(), full);
         assert_eq!(
             stages("long").unwrap(),
-            format!("{full} doctests docs audit packaging engines crash mutants miri fuzz soak")
+            format!("{full} doctests docs audit packaging crash mutants miri fuzz soak")
         );
     }
 

@@ -1,7 +1,7 @@
 //! The files that clients import without a reference, besides `google/protobuf/*`.
 //!
 //! No light crate ships them. These are their names, types and numbers according to the descriptors in confluent-kafka 2.16.2
-//! and googleapis-common-protos 1.76.0, with which `tests/clients/schemas.sh` compares them.
+//! and googleapis-common-protos 1.76.0, with which `tests/clients/schemas` compares them.
 
 /// Returns the text of a built-in file.
 pub(super) fn built_in(path: &str) -> Option<String> {
