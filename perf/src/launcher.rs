@@ -79,7 +79,8 @@ impl<'a> Cluster<'a> {
             cluster.setup.properties.push(format!("corelog.remote.storage.url={}", S3Server::URL));
         }
 
-        let ports = free_ports(setup.nodes)?;
+        let ports = free_ports(setup.nodes * 4)?;
+        let ports: Vec<_> = ports.chunks(4).map(|it| Ports::from([it[0], it[1], it[2], it[3]])).collect();
         for index in 0..setup.nodes {
             cluster.nodes.push(Node::create(broker, &cluster.setup, cluster.dir(), &ports, index)?);
         }
@@ -187,13 +188,16 @@ fn quorum(driver: &mut Driver) -> Result<Quorum> {
     cluster_admin::decode_describe_quorum(&response).map_err(Error::protocol)?.map_err(Error::other)
 }
 
-fn free_ports(nodes: usize) -> Result<Vec<Ports>> {
+/// Finds distinct loopback ports that the kernel does not assign by itself.
+///
+/// # Errors
+/// If fewer than `count` are free.
+pub fn free_ports(count: usize) -> Result<Vec<u16>> {
     // Concurrent benchmarks start their search at different ports.
     let first = fastrand::u16(PORTS);
     let candidates = (first..PORTS.end).chain(PORTS.start..first);
     let mut free = candidates.filter(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok());
-    let mut next = || free.next().ok_or_else(|| Error::Options("no free port".to_owned()));
-    (0..nodes).map(|_| Ok([next()?, next()?, next()?, next()?].into())).collect()
+    (0..count).map(|_| free.next().ok_or_else(|| Error::Options("no free port".to_owned()))).collect()
 }
 
 struct ScratchDir(PathBuf);

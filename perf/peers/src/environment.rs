@@ -1,7 +1,6 @@
 //! Directories, ports and cores used by the brokers.
 
 use std::fs;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -71,10 +70,7 @@ impl Instance {
         remove(&dir)?;
         fs::create_dir_all(&dir).map_err(Error::at_path(&dir))?;
 
-        // Bind all ports at once so that they are distinct.
-        let held: Result<Vec<_>, _> = (0..PORTS).map(|_| TcpListener::bind(("127.0.0.1", 0))).collect();
-        let held = held.map_err(|error| Error::context("no free port", error))?;
-        let ports = std::array::from_fn(|number| held[number].local_addr().map_or(0, |address| address.port()));
+        let ports = corelog_perf::launcher::free_ports(PORTS)?.try_into().expect("as many as requested");
         Ok(Self { dir, ports, cores: cores.to_owned() })
     }
 
@@ -96,6 +92,8 @@ pub fn remove(dir: &Path) -> Result<()> {
 
 #[cfg(test)]
 mod tests {
+    use std::net::TcpListener;
+
     use super::*;
 
     #[test]
