@@ -13,6 +13,7 @@ pub mod gateway;
 pub mod groups;
 pub mod options;
 pub mod produce;
+pub mod properties;
 pub mod queue;
 pub mod registry;
 pub mod run;

@@ -29,14 +29,6 @@ const KEY_BYTES: usize = 16;
 /// The topic of a workload without `--topic`.
 pub(crate) const DEFAULT_TOPIC: &str = "corelog-bench";
 
-/// Returns whether a client property is about reaching the brokers or a schema registry, and not about the load.
-pub fn is_connection_property(key: &str) -> bool {
-    matches!(key, "bootstrap.servers" | "default.api.timeout.ms" | "security.protocol")
-        || ["ssl.", "sasl.", "schema.registry.", "basic.auth.", "bearer.auth."]
-            .iter()
-            .any(|prefix| key.starts_with(prefix))
-}
-
 /// Parses the options of a workload, so that the command-line defaults apply.
 pub(crate) fn parse<'a, T: Args>(arguments: impl IntoIterator<Item = &'a str>) -> Result<T> {
     let command = T::augment_args(clap::Command::new("bench").no_binary_name(true));

@@ -180,11 +180,12 @@ impl Bench {
 }
 
 impl Workload {
-    /// Fails if the workload would not apply a client property. `run` checks them itself.
+    /// Fails if the workload would not apply a client property. `run` checks those of the load itself.
     fn check_properties(&self, properties: &Properties) -> Result<(), Failure> {
-        match properties.keys().find(|key| !workload::options::is_connection_property(key)) {
+        workload::properties::check_security(properties).map_err(Failure::new)?;
+        match properties.keys().find(|key| !workload::properties::is_connection_property(key)) {
             Some(key) if !matches!(self, Self::Run(_)) => Err(Failure::new(format!(
-                "{key}: only `bench run` takes this from --command-config or a profile; remove it, and use this workload's options"
+                "{key}: only `bench run` takes more than the brokers, TLS and SASL from --command-config or a profile; remove it, and use this workload's options"
             ))),
             _ => Ok(()),
         }

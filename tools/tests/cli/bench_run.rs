@@ -138,6 +138,8 @@ fn applies_a_driver_file_and_the_keys_of_the_forks() {
 
     cluster.assert_fails(&["bench", "produce", "--command-config", &config], 1, "linger.ms: only `bench run`");
     cluster.assert_fails(&["bench", "run", "promise", "--command-config", &file("config", "ack=1")], 1, "ack: ");
+    let config = file("config", "security.protocol=PLAINTEXT\nsasl.typo=1");
+    cluster.assert_fails(&["bench", "run", "promise", "--command-config", &config], 1, "sasl.typo: not supported");
 }
 
 #[test]

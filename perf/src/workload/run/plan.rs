@@ -14,9 +14,8 @@ use crate::load::records::{Payload, RecordSpec};
 use crate::load::spec::{ConsumerSpec, LoadSpec, ProducerSpec, Reading, TopicSpec};
 use crate::machine::unix_time;
 use crate::outcome::Part;
-use crate::workload::options::{
-    RecordedOptions, RunOptions, SendOptions, TopicOptions, is_connection_property, validated,
-};
+use crate::workload::options::{RecordedOptions, RunOptions, SendOptions, TopicOptions, validated};
+use crate::workload::properties::is_connection_property;
 use crate::{Error, Result};
 
 /// Default limit on the buffers of all producers of a process.

@@ -13,7 +13,8 @@ use corelog_client::security::Properties;
 use serde::Deserialize;
 
 use crate::load::CLIENT_ID;
-use crate::workload::options::{FetchOptions, SendOptions, acks, compression, is_connection_property, setting};
+use crate::workload::options::{FetchOptions, SendOptions, acks, compression, setting};
+use crate::workload::properties::is_connection_property;
 use crate::{Error, Result, file};
 
 const KAFKA_DRIVER: &str = "io.openmessaging.benchmark.driver.kafka.KafkaBenchmarkDriver";
@@ -233,6 +234,7 @@ mod tests {
             "retries=0",
             "auto.offset.reset=latest",
             "transactional.id=a",
+            "basic.auth.user.info=a:b",
             "enable.idempotence=true acks=1",
             "acks=1 acks=all",
             "auto.commit.interval.ms=70 enable.auto.commit=false",
