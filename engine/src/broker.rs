@@ -419,6 +419,8 @@ fn open_data_directory(
     let duration = started.elapsed();
     log_recovery(&report, duration, &files, directory);
 
+    // A directory that recovery refuses must stay unchanged.
+    log_dirs::restrict_metadata(config);
     cluster_id::store(config, &report.cluster_id)?;
     replacement::record_mount_points(config, report.offline_log_dirs);
     if let Some(peers) = &ports.peers {

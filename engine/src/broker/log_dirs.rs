@@ -42,7 +42,6 @@ pub(super) fn open(config: &mut BrokerConfig) -> Result<Vec<File>, BrokerError> 
     }
 
     arrange(config)?;
-    restrict_metadata(config);
     for (target, number) in config.log_dirs.others.iter().zip(1..=u8::MAX) {
         let path = Path::new(&config.log_dirs.data_dir).join(paths::log_dir(number));
         link(&path, Path::new(target)).map_err(|error| BrokerError::Directory(path, error))?;
@@ -58,7 +57,7 @@ pub(super) fn open(config: &mut BrokerConfig) -> Result<Vec<File>, BrokerError> 
 }
 
 /// Closes the metadata log, which holds credentials, to other users. Release 0.4.0 or a copy may have left it open.
-fn restrict_metadata(config: &BrokerConfig) {
+pub(super) fn restrict_metadata(config: &BrokerConfig) {
     let path = Path::new(&config.log_dirs.data_dir).join(paths::METADATA);
     let Ok(mode) = fs::metadata(&path).map(|it| it.permissions().mode()) else { return };
     if mode & 0o077 != 0

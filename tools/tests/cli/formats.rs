@@ -9,6 +9,7 @@ use corelog_harness::broker::{ANY_PORT, Options, new_work_dir, previous_binary};
 use corelog_harness::cluster::Cluster as Nodes;
 use corelog_harness::{formats, poll};
 use std::collections::BTreeMap;
+use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -172,6 +173,7 @@ fn outdated_directories_are_refused_untouched() {
     for archive in &formats::released(ARCHIVE)[..OUTDATED] {
         let dir = unpack(archive);
         let node = dir.path().join("node-1");
+        std::fs::set_permissions(node.join("metadata"), PermissionsExt::from_mode(0o755)).unwrap();
         let before = files(&node);
         for options in [options(), options().argument("--peer-listen=127.0.0.1:0").argument("--accept-loss")] {
             let failure = options.data_dir(&node).try_start(new_work_dir(), ANY_PORT).err().expect("the start fails");
@@ -209,12 +211,19 @@ fn start_and_verify(dir: &Path) {
     }
 }
 
-fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
-    let entries = dir.read_dir().unwrap().map(|entry| entry.unwrap().path());
-    let read = |path: PathBuf| {
-        if path.is_dir() { files(&path) } else { [(path.clone(), std::fs::read(path).unwrap())].into() }
-    };
-    entries.flat_map(read).collect()
+/// Returns the mode and the contents of everything below `dir`.
+fn files(dir: &Path) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
+    let mut found = BTreeMap::new();
+    for path in dir.read_dir().unwrap().map(|entry| entry.unwrap().path()) {
+        let mode = path.metadata().unwrap().permissions().mode();
+        if path.is_dir() {
+            found.extend(files(&path));
+            found.insert(path, (mode, Vec::new()));
+        } else {
+            found.insert(path.clone(), (mode, std::fs::read(path).unwrap()));
+        }
+    }
+    found
 }
 
 /// These files start with a magic number, a checksum and a version. Their other copy stays readable, but must not be used.
@@ -240,8 +249,10 @@ fn newer_formats_are_refused_without_changing_the_data() {
         assert!(expected.iter().all(|text| failure.stderr.contains(text)), "{failure:?}");
         assert_eq!(failure.status.unwrap().code(), Some(1), "{failure:?}");
         let after = files(&node);
-        // A start raises the incarnation in the superblock before it reads the other files.
-        let is_exempt = |path: &Path| !name.starts_with("superblock") && path.parent() == Some(&node);
+        // A start raises the incarnation, in the superblock and in its marker, before it reads the other files.
+        let is_marker = |path: &Path| path.to_string_lossy().contains("/.incarnation.");
+        let has_incarnation = |path: &Path| path.parent() == Some(&node) || is_marker(path);
+        let is_exempt = |path: &Path| !name.starts_with("superblock") && has_incarnation(path);
         let changed: Vec<_> = before.keys().filter(|it| !is_exempt(it) && before.get(*it) != after.get(*it)).collect();
         assert!(changed.is_empty(), "{name}: {changed:?}");
     }
