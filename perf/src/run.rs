@@ -60,18 +60,10 @@ fn parse(text: &str) -> Result<Vec<Run>> {
     documents.into_iter().map(parse_run).collect()
 }
 
-fn parse_run(mut document: Value) -> Result<Run> {
+fn parse_run(document: Value) -> Result<Run> {
     let invalid = |error| Error::Results(format!("not a `corelog bench` result: {error}"));
     if !document.get("name").is_some_and(Value::is_string) {
         return Err(invalid("missing field \"name\"".to_owned()));
-    }
-
-    // Up to 0.3.0, `metrics` had another name. A serde alias would not do: the check below would find it unknown.
-    if let Value::Object(fields) = &mut document
-        && !fields.contains_key("metrics")
-        && let Some(metrics) = fields.remove("figures")
-    {
-        fields.insert("metrics".to_owned(), metrics);
     }
 
     let outcome: Outcome = serde_json::from_value(document.clone()).map_err(|error| invalid(error.to_string()))?;
@@ -120,12 +112,6 @@ mod tests {
     #[test]
     fn missing_fields_use_defaults() {
         assert_eq!(parse(r#"{"name":"old","input":{"records":5}}"#).unwrap()[0].outcome.input.records, 5);
-    }
-
-    #[test]
-    fn reads_metrics_saved_by_0_3_0() {
-        let runs = parse(r#"{"name":"old","figures":{"commits/s":5.0}}"#).unwrap();
-        assert_eq!(runs[0].outcome.metrics["commits/s"], 5.0);
     }
 
     #[test]

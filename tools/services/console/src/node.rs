@@ -13,7 +13,7 @@ use crate::page::{Badge, Heading, Markup, PageError, PageResult, Query};
 use crate::session::Session;
 use crate::table::{Cell, Table};
 
-const NO_SAMPLES: &str = "No samples. The broker has just started, has its console turned off, or runs version 0.2.0.";
+const NO_SAMPLES: &str = "No samples. The broker has just started, or has its console turned off.";
 
 /// Returns the title and tabs of a broker's pages.
 pub(crate) fn heading(id: i32, current: &'static str) -> Heading {

@@ -371,7 +371,6 @@ pub(super) struct PartitionInfo<'a> {
     pub(super) partition: &'a PartitionAssignment,
     /// -1 if there is no leader or the client cannot reach it.
     pub(super) leader: i32,
-    has_leader: bool,
     pub(super) replicas: NodeIds,
     pub(super) in_sync: NodeIds,
     pub(super) offline: NodeIds,
@@ -379,23 +378,20 @@ pub(super) struct PartitionInfo<'a> {
 
 impl<'a> PartitionInfo<'a> {
     pub(super) fn of(online: &OnlineReplicas, topic_id: TopicId, partition: &'a PartitionAssignment) -> Self {
-        // While a node of release 0.2.0 is a member, failed replicas may still be leaders or in the ISR.
         let is_intact = |id: &BrokerId| !online.failed.contains(&(topic_id, partition.index, *id));
         let is_online = |id: &BrokerId| online.brokers.binary_search(id).is_ok() && is_intact(id);
-        let leader = partition.leader.filter(is_intact);
         Self {
             partition,
-            leader: leader.filter(is_online).map_or(-1, |id| id.0),
-            has_leader: leader.is_some(),
+            leader: partition.leader.filter(is_online).map_or(-1, |id| id.0),
             replicas: node_ids(&partition.replicas),
-            in_sync: partition.isr.iter().filter(|id| is_intact(id)).map(|id| id.0).collect(),
+            in_sync: node_ids(&partition.isr),
             offline: partition.replicas.iter().filter(|id| !is_online(id)).map(|id| id.0).collect(),
         }
     }
 
     fn response(&self, version: i16) -> MetadataResponsePartition<'_> {
         MetadataResponsePartition {
-            error_code: match self.has_leader {
+            error_code: match self.partition.leader.is_some() {
                 _ if self.leader >= 0 && version == 0 && !self.offline.is_empty() => ErrorCode::REPLICA_NOT_AVAILABLE,
                 _ if self.leader >= 0 => ErrorCode::NONE,
                 true if version >= FIRST_WITH_LISTENER_ERROR => ErrorCode::LISTENER_NOT_FOUND,
