@@ -28,6 +28,8 @@ const SPARE_BYTES_MAX: usize = 96 << 20;
 const DOUBLING_DIVISOR: usize = 8;
 /// Partly flushed batches may take the limit divided by this. Beyond that, write-back seals their segments.
 const PINNED_DIVISOR: u64 = 2;
+/// A backlog is short up to the limit divided by this.
+const KEPT_BACKLOG_DIVISOR: usize = 3;
 /// Partitions visited per call of [`TailCache::shrink_open_chunks`].
 const SHRINK_BATCH: usize = 16;
 /// The flushed data that is kept while no reader lags.
@@ -67,6 +69,8 @@ pub(crate) struct TailCache {
     dirty_partitions_max: usize,
     /// The part of the limit that holds bytes on their way from the backlog to the segments.
     lent_bytes: usize,
+    /// The size of the backlog if it stays in memory for the copier, or else 0.
+    kept_backlog_bytes: usize,
     /// Bytes of all batches appended since startup.
     appended_bytes: u64,
     pool: ChunkPool,
@@ -91,6 +95,7 @@ impl TailCache {
             backlog: BacklogAccounts::new(journal),
             dirty_partitions_max: limit / 4 * 3 / block,
             lent_bytes: 0,
+            kept_backlog_bytes: 0,
             appended_bytes: 0,
             pool,
             closed_chunks: ClosedChunks::new(),
@@ -178,6 +183,12 @@ impl TailCache {
     /// Sets the memory that the copier of the backlog takes from the limit. Flushed data is evicted for it.
     pub(crate) fn lend(&mut self, bytes: usize) {
         self.lent_bytes = bytes;
+    }
+
+    /// Keeps the backlog in memory if it is short and `is_copied_soon`, which saves reading it.
+    pub(crate) fn keep_backlog(&mut self, is_copied_soon: bool) {
+        let bytes = self.backlog.bytes() as usize;
+        self.kept_backlog_bytes = if is_copied_soon && bytes <= self.limit / KEPT_BACKLOG_DIVISOR { bytes } else { 0 };
     }
 
     /// Records that a reader got `bytes` from disk.
@@ -318,11 +329,7 @@ impl TailCache {
             self.lag_bytes = 0;
         }
 
-        // The copier takes a short backlog from memory. Chunks of other logs are evicted in the same order, hence the margin.
-        let backlog_bytes = 2 * self.backlog.bytes() as usize;
-        let backlog_bytes = if backlog_bytes <= self.limit { backlog_bytes } else { 0 };
-
-        let clean_bytes = CLEAN_BYTES_MIN + self.lag_bytes.max(backlog_bytes);
+        let clean_bytes = CLEAN_BYTES_MIN + self.lag_bytes + self.kept_backlog_bytes;
         self.limit.saturating_sub(self.lent_bytes).min(self.accounts.dirty_bytes as usize + clean_bytes)
     }
 
@@ -334,6 +341,10 @@ impl TailCache {
         while self.accounts.memory > target {
             let Some(id) = self.closed_chunks.pop() else { break };
             let Some(log) = partitions.get_mut(id) else { continue };
+            if self.kept_backlog_bytes > 0 && self.accounts.memory <= self.limit && log.tail.starts_in(&log.backlog) {
+                self.closed_chunks.set_aside(id);
+                continue;
+            }
             match log.tail.evict_oldest(&log.flushed, &mut self.pool) {
                 Some(freed) => self.accounts.memory -= freed,
                 None => self.closed_chunks.set_aside(id),

@@ -291,9 +291,7 @@ impl WriteBack {
         if self.is_copier_active {
             let conditions = CopyConditions {
                 status: self.backlog_status,
-                // Writing from memory is the cheaper use of spare bandwidth.
                 uses_spare: self.backlog_limits.policy == WriteBackPolicy::Spare
-                    && !self.is_flushing()
                     && !cx.tails.backlog().is_held(cx.journal),
                 round_bytes: self.pass_bytes,
                 syncfs_partitions_min: self.syncfs_partitions_min,
@@ -318,6 +316,7 @@ impl WriteBack {
             status.copy_percent = COPY_PERCENT_MAX;
         }
         self.backlog_status = status;
+        cx.tails.keep_backlog(self.backlog_limits.policy == WriteBackPolicy::Spare);
 
         // Besides the files of a pass, the journal needs the previous one, the reserve, and room while the pass runs.
         let mut extension = 0;

@@ -181,6 +181,45 @@ pub(crate) struct MergedRead {
     is_cached: bool,
 }
 
+/// Consecutive extents of a span's list.
+#[derive(Debug, Default)]
+struct ListPart {
+    /// The size of the extents before them.
+    skipped_bytes: u64,
+    extents: Vec<Extent>,
+}
+
+impl ListPart {
+    /// Decodes the extents that a round may need of `range`, which is relative to the first. With many partitions, a fetch needs
+    /// a tenth of each list. Returns `None` if the list is malformed.
+    fn decode(list: &[u8], range: Range<u64>, mode: Mode) -> Option<Self> {
+        let mut part = Self::default();
+        let mut end = 0;
+        let mut stretch_len = 0;
+        for extent in Extent::listed_in(list) {
+            let extent = extent?;
+            end += u64::from(extent.len);
+            if end <= range.start {
+                part.skipped_bytes = end;
+                continue;
+            }
+
+            // A stretch that also has the batches of other logs ends no later.
+            let mut is_last = end >= range.end;
+            if let (Mode::Fetch(stretch), Some(previous)) = (mode, part.extents.last()) {
+                stretch_len += stretch.gap(previous.end(), extent);
+                is_last |= stretch_len >= stretch.len_max;
+            }
+
+            part.extents.push(extent);
+            if is_last && extent.content != Content::Fragment {
+                break;
+            }
+        }
+        Some(part)
+    }
+}
+
 /// A request and its partial result.
 #[derive(Debug)]
 struct Progress {
@@ -189,7 +228,7 @@ struct Progress {
     /// The copies of its next node that were tried.
     node_attempts: u8,
     /// The extents of each span, once its list is read.
-    lists: Vec<Option<Vec<Extent>>>,
+    lists: Vec<Option<ListPart>>,
     /// Set if unreadable lists are to be rebuilt.
     log: Option<LogName>,
     files: SpanFiles,
@@ -323,7 +362,7 @@ impl Round {
                 Content::List if is_intact && !self.has_nodes => {
                     progress.handle_node(wanted.at as usize, payload, self.mode)
                 }
-                Content::List if is_intact => progress.lists[wanted.at as usize] = Extent::decode_list(payload),
+                Content::List if is_intact => progress.handle_list(wanted.at as usize, payload, self.mode),
                 Content::Files if is_intact => progress.files.merge(SpanFiles::decode(payload).unwrap_or_default()),
                 Content::List | Content::Files => {}
             }
@@ -387,7 +426,7 @@ impl Round {
 
         for lost in rebuild.into_lists() {
             let list = &mut self.requests[lost.request].lists[lost.index];
-            *list = lost.finish();
+            *list = lost.finish().map(|extents| ListPart { skipped_bytes: 0, extents });
         }
         false
     }
@@ -473,6 +512,13 @@ impl Progress {
         }
     }
 
+    fn handle_list(&mut self, at: usize, list: &[u8], mode: Mode) {
+        let RangeRequest { spans, range, .. } = &self.request;
+        let start = u64::from(spans[at].start);
+        self.lists[at] =
+            ListPart::decode(list, range.start.saturating_sub(start)..range.end.saturating_sub(start), mode);
+    }
+
     fn handle_node(&mut self, at: usize, node: &[u8], mode: Mode) {
         if let Some(children) = span_tree::decode(&self.request.spans[at], node) {
             self.replace_span(at, children, mode);
@@ -503,7 +549,6 @@ impl Progress {
         let RangeRequest { spans, range, .. } = &self.request;
         let mut wanted: Vec<Wanted> = Vec::new();
         let mut covered = range.start;
-        let mut stretch_len = 0;
 
         for (span, list) in spans.iter().zip(core::mem::take(&mut self.lists)) {
             let Some(list) = list else {
@@ -514,8 +559,9 @@ impl Progress {
                 break;
             };
 
-            let mut end = u64::from(span.start);
-            for extent in list {
+            let mut end = u64::from(span.start) + list.skipped_bytes;
+            wanted.reserve(list.extents.len());
+            for extent in list.extents {
                 let at = end;
                 end += u64::from(extent.len);
 
@@ -526,12 +572,9 @@ impl Progress {
                 let is_within_batch = wanted.last().is_some_and(|last| last.extent.content == Content::Fragment);
                 let is_needed = match mode {
                     Mode::Copy => at < range.end,
-                    Mode::Fetch(stretch) => {
-                        // A stretch with the batches of other logs too ends no later.
-                        let is_in_reach = at < range.end && stretch_len < stretch.len_max;
-                        stretch_len += wanted.last().map_or(0, |last| stretch.gap(last.extent.end(), extent));
-                        at < u64::from(span.end) && (is_in_reach || is_within_batch)
-                    }
+                    // The previous list may have been decoded only in part.
+                    Mode::Fetch(_) if at > covered && !wanted.is_empty() => false,
+                    Mode::Fetch(_) => at < u64::from(span.end) && (at < range.end || is_within_batch),
                 };
                 if !is_needed {
                     break;

@@ -97,26 +97,35 @@ impl Extent {
 
     /// Decodes a list of the extents of batches. Returns `None` if it is malformed.
     pub fn decode_list(list: &[u8]) -> Option<Vec<Self>> {
-        let mut list = Decoder::new(list);
-        let mut extents = Vec::new();
-        let mut ordinal = 0_u64;
-        let mut position = 0_u32;
-        while list.remaining() > 0 {
-            let len_and_content = list.varlong().ok()?;
-            let len = u32::try_from(len_and_content >> 2).ok()?;
-            let content = match len_and_content & 3 {
-                0 => Content::Batch,
-                1 => Content::Fragment,
-                2 => Content::LastFragment,
-                _ => return None,
-            };
+        Self::listed_in(list).collect()
+    }
 
-            ordinal = ordinal.wrapping_add_signed(list.varlong().ok()?);
-            position = position.wrapping_add_signed(list.varint().ok()?);
-            let checksum = u32::from_le_bytes(list.take_array().ok()?);
-            extents.push(Self { ordinal, position, len, checksum, content });
-        }
-        Some(extents)
+    /// Iterates over a list. An item is `None` where it is malformed, and later ones are then meaningless.
+    pub(crate) fn listed_in(list: &[u8]) -> impl Iterator<Item = Option<Self>> {
+        let mut list = Decoder::new(list);
+        let mut ordinal = 0;
+        let mut position = 0;
+        core::iter::from_fn(move || {
+            (list.remaining() > 0).then(|| Self::decode(&mut list, &mut ordinal, &mut position))
+        })
+    }
+
+    /// Decodes an extent, given the location of the previous one, which it updates.
+    #[inline]
+    fn decode(list: &mut Decoder<'_>, ordinal: &mut u64, position: &mut u32) -> Option<Self> {
+        let len_and_content = list.varlong().ok()?;
+        let len = u32::try_from(len_and_content >> 2).ok()?;
+        let content = match len_and_content & 3 {
+            0 => Content::Batch,
+            1 => Content::Fragment,
+            2 => Content::LastFragment,
+            _ => return None,
+        };
+
+        *ordinal = ordinal.wrapping_add_signed(list.varlong().ok()?);
+        *position = position.wrapping_add_signed(list.varint().ok()?);
+        let checksum = u32::from_le_bytes(list.take_array().ok()?);
+        Some(Self { ordinal: *ordinal, position: *position, len, checksum, content })
     }
 }
 

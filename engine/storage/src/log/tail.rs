@@ -17,6 +17,7 @@ use corelog_wire::record_batch::HEADER_LEN;
 use crate::journal::EntryLocation;
 use crate::journal::extent::{Content, Extent, batch_checksum};
 use crate::log::aborted::AbortedTransaction;
+use crate::log::backlog::Backlog;
 use crate::log::producer_state::ProducerBatch;
 use crate::{Durability, FlushPoint};
 
@@ -321,6 +322,11 @@ impl Tail {
     /// Returns whether the batch at `position` of a segment is in memory, and with it all later ones.
     pub(crate) fn has_batch_at(&self, segment: Offset, position: u64) -> bool {
         self.batches.front().is_some_and(|first| (first.segment, first.position) <= (segment, position))
+    }
+
+    /// Returns whether the oldest chunk has the start of a batch in `backlog`.
+    pub(crate) fn starts_in(&self, backlog: &Backlog) -> bool {
+        self.chunks.front().is_some_and(|chunk| backlog.contains(chunk.segment, chunk.end().saturating_sub(1)))
     }
 
     /// Returns the index of the first batch whose last offset is at least `offset`.

@@ -29,7 +29,7 @@ const ROUND_LIST_BYTES_MAX: u32 = 1 << 20;
 const WRITES_MAX: usize = 8;
 const WRITING_BYTES_MAX: u64 = 2 << 20;
 /// A write takes further spans of its segment up to this size.
-const WRITE_BYTES_MAX: u64 = 512 << 10;
+const WRITE_BYTES_MAX: u64 = 4 << 20;
 /// Rounds in which a log's spans must fail verification before they are copied as they are.
 const ATTEMPTS_MAX: u8 = 5;
 /// The interval at which a waiting copier looks for spare bandwidth.

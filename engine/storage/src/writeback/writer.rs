@@ -460,6 +460,7 @@ impl SegmentWriter {
             Change::Copy(spans) => {
                 assert!(log.backlog.position(spans) == Some(0), "the log was locked");
                 cx.tails.update(log, |log, _| log.backlog.drop_written(spans.len()));
+                cx.tails.handle_written_back(log);
                 cx.io.actions.push(Action::Mark(Mark::BacklogWritten));
                 self.copied_bytes += write.change.bytes();
                 self.backlog.is_out_of_space = false;
