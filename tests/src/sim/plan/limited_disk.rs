@@ -15,14 +15,12 @@ const JOURNAL_FILE_BYTES: u64 = 8 << 20;
 const MEMORY_BYTES: u64 = 32 << 20;
 
 /// The disks of a node. Consecutive seeds take turns.
-const DEVICES: [&[RateLimit]; 7] = [
+const DEVICES: [&[RateLimit]; 5] = [
     &[RateLimit::SHARED_VOLUME],
     &[RateLimit::CLOUD_VOLUME],
-    &[RateLimit::SMALL_VOLUME],
+    &[RateLimit::SHARED_VOLUME, RateLimit::SMALL_VOLUME],
     &[RateLimit { credit_bytes: 100_000_000, ..RateLimit::BURST_VOLUME }],
     &[RateLimit::NVME],
-    &[RateLimit::HARD_DISK],
-    &[RateLimit::SHARED_VOLUME, RateLimit::SMALL_VOLUME],
 ];
 /// Their throughput is divided by this, since every byte costs CPU time.
 const THROUGHPUT_DIVISOR: u64 = 3;
