@@ -117,9 +117,9 @@ fn each_class_gets_its_share_of_a_saturated_device() {
     let tasks = [StorageTask::WriteBack, StorageTask::Backlog, StorageTask::Scrub];
     assert_eq!(tasks.map(|task| done(task, 0)), [7, 3, 3]);
 
-    // These reads raise the capacity a little, since this device delivers them beside the commits.
-    assert!((63..69).contains(&done(StorageTask::Read, 0)));
-    assert!((75..84).contains(&done(StorageTask::Backlog, 30)));
+    // This device delivers the reads beside the commits, so after 0.6 s they raise its capacity by their own rate.
+    assert!((73..78).contains(&done(StorageTask::Read, 0)));
+    assert!((82..87).contains(&done(StorageTask::Backlog, 30)));
 }
 
 #[test]
