@@ -292,12 +292,16 @@ mod tests {
                 std::fs::File::create(dir.join(name)).unwrap().set_len(len).unwrap();
             }
         }
+        std::fs::write(dir.path().join(superblock::PATHS[0]), []).unwrap();
         assert!(!free_space(&config, 1, dir.path()).ok, "`corelog check` should still fail");
         require(&config, Some(1), BackendChoice::Auto).unwrap_or_else(|failure| panic!("{failure}"));
         config.journal.file_bytes = 1 << 43;
         require(&config, Some(1), BackendChoice::Auto)
             .unwrap_or_else(|failure| panic!("the files keep their length: {failure}"));
-        let rejected = require(&config, Some(2), BackendChoice::Auto).unwrap_err().to_string();
+
+        // Recovery needs less than this check wants, and refuses the change itself if the new journals do not fit.
+        require(&config, Some(2), BackendChoice::Auto).unwrap_or_else(|failure| panic!("{failure}"));
+        let rejected = free_space(&config, 2, dir.path()).remediation;
         assert!(rejected.contains("with --cores 2") && rejected.contains("lower --cores"), "{rejected}");
     }
 
