@@ -133,10 +133,10 @@ pub const RESPONSE_COUNTED_BYTES_MIN: usize = 16 << 10;
 /// One fetch response may use 1/N of the read budget, unless a single batch is larger.
 pub const READ_MEMORY_DIVISOR: usize = 4;
 
-/// Requests forwarded between shards may use 1/N of the frame budget in total.
+/// The requests forwarded to one shard may use 1/N of the frame budget, and those to all shards three times that.
 pub const FORWARDED_MEMORY_DIVISOR: u64 = 8;
 
-/// Lower bound on a shard's budget for forwarded requests.
+/// Lower bound on the bytes that one shard may forward to another.
 pub const FORWARDED_BYTES_MIN: usize = 32 << 10;
 
 /// Timeout of a read on another shard, so that a stalled shard does not block the rest of a fetch.

@@ -1,7 +1,11 @@
 //! Incremental fetch sessions (KIP-227): a cache of each client's partitions, so that requests and responses carry only
 //! changes.
 //!
+//! A partition is *idle* if the client has all its records and knows its offsets. The session watches such partitions, and
+//! a fetch examines only the others, which are *active*.
+//!
 //! Invariants:
+//! - An idle partition becomes active when it changes, when a request names it, and when the session's [`View`] changes.
 //! - A request with an unexpected epoch is rejected without changing the session.
 //! - A partition that returned records or an error moves to the end of the fetch order, so that none starves under a
 //!   small `max_bytes`.
@@ -11,15 +15,18 @@
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 use corelog_base::fair_limit::{Demand, Ledger};
 use corelog_base::limits;
-use corelog_base::types::{LeaderEpoch, Offset, Principal};
+use corelog_base::types::{LeaderEpoch, Offset, Principal, RequestId};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{RngCore, SeedableRng};
 use smallvec::SmallVec;
+
+use crate::fetch_watches::{VisibleOffsets, WATCH_BYTES, WatchId, Watched, Watcher, Watches};
 
 /// The session id of a sessionless fetch.
 pub(crate) const NO_SESSION: i32 = 0;
@@ -28,9 +35,9 @@ const INITIAL_EPOCH: i32 = 0;
 /// Closes the session, if any, and fetches without one.
 const FINAL_EPOCH: i32 = -1;
 /// Estimated memory of a session without partitions, most of which is the first nodes of its trees.
-const SESSION_BYTES: usize = 1_536;
+const SESSION_BYTES: usize = 2_560;
 /// Estimated memory of a cached partition, without its topic's name.
-const PARTITION_BYTES: usize = 224;
+const PARTITION_BYTES: usize = 224 + WATCH_BYTES;
 
 /// Identifies a topic: by id from Fetch v13, by name before.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,12 +77,12 @@ pub(crate) struct FetchPartition {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PartitionResponseState {
     pub(crate) error: ErrorCode,
-    pub(crate) high_watermark: Offset,
-    pub(crate) last_stable_offset: Offset,
-    pub(crate) log_start_offset: Offset,
+    pub(crate) offsets: VisibleOffsets,
     pub(crate) has_records: bool,
     /// Whether the response has a diverging epoch or a preferred read replica.
     pub(crate) is_redirected: bool,
+    /// Set if the partition is idle after this response.
+    pub(crate) idle: Option<Watched>,
 }
 
 /// The session mode of one fetch.
@@ -90,7 +97,17 @@ pub(crate) enum FetchContext {
         id: i32,
         /// The session's epoch after this request. If it has advanced further, the request was superseded.
         epoch: i32,
+        /// The number of partitions that the fetch leaves out.
+        idle_count: usize,
     },
+}
+
+/// Everything besides a partition's log that determines whether it is idle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct View {
+    /// Covers topics, leaders, owning shards and ACLs.
+    pub(crate) metadata_offset: u64,
+    pub(crate) is_read_committed: bool,
 }
 
 /// The session fields of a Fetch request.
@@ -101,6 +118,9 @@ pub(crate) struct SessionRequest<'a> {
     pub(crate) epoch: i32,
     pub(crate) uses_topic_ids: bool,
     pub(crate) principal: &'a Principal,
+    pub(crate) fetch: RequestId,
+    /// `None` if the fetch must examine every partition.
+    pub(crate) view: Option<View>,
 }
 
 /// The fetch session cache of a shard.
@@ -116,6 +136,10 @@ pub(crate) struct FetchSessions {
     /// Estimated bytes of all sessions.
     memory: Ledger<Principal>,
     random: SplitMix64,
+    /// The watches of the sessions and of all waiting fetches.
+    pub(crate) watches: Watches,
+    /// Fetches whose session was removed, or was continued by a later request.
+    superseded: Vec<RequestId>,
 }
 
 #[derive(Debug)]
@@ -126,9 +150,14 @@ struct FetchSession {
     last_used_ms: u64,
     /// The epoch expected in the next request.
     epoch: i32,
+    /// The fetch in progress.
+    fetch: Option<RequestId>,
+    /// The view of the latest fetch.
+    view: Option<View>,
     /// Partitions in fetch order. One moves to the end by taking `next_position` as its key.
-    order: BTreeMap<u64, CachedPartition>,
-    /// Each partition's key in `order`.
+    active: BTreeMap<u64, CachedPartition>,
+    idle: BTreeMap<u64, (CachedPartition, WatchId)>,
+    /// Each partition's key in `active` or `idle`.
     positions: BTreeMap<(TopicKey, i32), u64>,
     next_position: u64,
     /// Estimated size in bytes.
@@ -142,10 +171,8 @@ struct FetchSession {
 #[derive(Debug)]
 struct CachedPartition {
     requested: FetchPartition,
-    /// The value last sent; -1 initially and after an error.
-    high_watermark: Offset,
-    last_stable_offset: Offset,
-    log_start_offset: Offset,
+    /// The values last sent; -1 initially and after an error.
+    offsets: VisibleOffsets,
 }
 
 impl FetchSessions {
@@ -159,11 +186,13 @@ impl FetchSessions {
             evictable: BTreeSet::new(),
             memory: Ledger::default(),
             random: SplitMix64::seed_from_u64(seed),
+            watches: Watches::default(),
+            superseded: Vec::new(),
         }
     }
 
-    /// Applies a request to its session. `partitions` holds the request's partitions on entry, and all partitions to
-    /// read, in fetch order, on return.
+    /// Applies a request to its session. `partitions` holds the request's partitions on entry, and the active ones,
+    /// in fetch order, on return.
     pub(crate) fn begin(
         &mut self,
         now_ms: u64,
@@ -195,14 +224,14 @@ impl FetchSessions {
         }
 
         let before = session.memory;
-        session.update(partitions, forgotten);
+        session.update(&mut self.watches, partitions, forgotten);
         let mut fits = true;
         if session.memory != before {
             fits = session.memory <= before + self.memory.room(self.bytes_max, &session.owner, before, Demand::Ongoing);
             self.memory.resize(&session.owner, before, session.memory);
         }
 
-        let size = session.order.len();
+        let size = session.positions.len();
         if size > limits::FETCH_SESSION_PARTITIONS_MAX || !fits {
             // The client retries with a full fetch, which is served without a session.
             self.remove(request.id);
@@ -213,12 +242,35 @@ impl FetchSessions {
             return Ok(FetchContext::Sessionless);
         }
 
+        if request.view.is_none() || request.view != session.view {
+            while let Some((&position, _)) = session.idle.first_key_value() {
+                session.activate(&mut self.watches, position);
+            }
+        }
+        session.view = request.view;
         session.epoch = next_epoch(session.epoch);
-        let epoch = session.epoch;
+        self.superseded.extend(session.fetch.replace(request.fetch));
+
         partitions.clear();
-        partitions.extend(session.order.values().map(|cached| cached.requested.clone()));
+        partitions.extend(session.active.values().map(|cached| cached.requested.clone()));
+        let context =
+            FetchContext::Incremental { id: request.id, epoch: session.epoch, idle_count: session.idle.len() };
         self.touch(request.id, now_ms);
-        Ok(FetchContext::Incremental { id: request.id, epoch })
+        Ok(context)
+    }
+
+    /// Activates the partition of a [`Watcher::Session`]. Returns it with the session's fetch, if one is in progress.
+    pub(crate) fn handle_change(&mut self, id: i32, position: u64) -> Option<(RequestId, FetchPartition)> {
+        let session = self.sessions.get_mut(&id).expect("watches are removed with their session");
+        let fetch = session.fetch;
+        let cached = session.activate(&mut self.watches, position);
+        Some((fetch?, cached.requested.clone()))
+    }
+
+    /// Returns a fetch that must stop waiting, because its session no longer reports changes to it.
+    #[inline]
+    pub(crate) fn poll_superseded(&mut self) -> Option<RequestId> {
+        self.superseded.pop()
     }
 
     /// Records a response, in which `state[i]` describes `partitions[i]`, and returns its session id. For an
@@ -237,11 +289,18 @@ impl FetchSessions {
             FetchContext::Full { uses_topic_ids, ref owner } => {
                 Ok(self.create(now_ms, owner, uses_topic_ids, partitions, state))
             }
-            FetchContext::Incremental { id, epoch } => {
+            FetchContext::Incremental { id, epoch, .. } => {
                 let session = self.sessions.get_mut(&id).filter(|session| session.epoch == epoch);
                 let session = session.ok_or(ErrorCode::INVALID_FETCH_SESSION_EPOCH)?;
+                session.fetch = None;
                 for ((requested, state), send) in partitions.iter().zip(state).zip(send) {
                     *send = session.must_respond(requested, *state);
+                    if let Some(partition) = state.idle {
+                        let position = session.positions[&key(requested)];
+                        let cached = session.active.remove(&position).expect("a fetch has only active partitions");
+                        let watch = self.watches.insert(partition, Watcher::Session { id, position });
+                        session.idle.insert(position, (cached, watch));
+                    }
                 }
                 Ok(id)
             }
@@ -252,7 +311,7 @@ impl FetchSessions {
     #[cfg(test)]
     fn size(&self) -> (usize, usize) {
         assert_eq!(self.memory.total(), self.sessions.values().map(|session| session.memory).sum::<usize>());
-        (self.sessions.len(), self.sessions.values().map(|session| session.order.len()).sum())
+        (self.sessions.len(), self.sessions.values().map(|session| session.positions.len()).sum())
     }
 
     /// Caches the partitions of a full fetch. Returns the new session's id, or [`NO_SESSION`] if there is no room.
@@ -277,7 +336,10 @@ impl FetchSessions {
             created_ms: now_ms,
             last_used_ms: now_ms,
             epoch: next_epoch(INITIAL_EPOCH),
-            order: BTreeMap::new(),
+            fetch: None,
+            view: None,
+            active: BTreeMap::new(),
+            idle: BTreeMap::new(),
             positions: BTreeMap::new(),
             next_position: 0,
             memory: SESSION_BYTES,
@@ -285,7 +347,7 @@ impl FetchSessions {
             is_evictable: false,
         };
         for (requested, state) in partitions.iter().zip(state) {
-            session.add(requested.clone(), *state);
+            session.add(requested.clone(), state.offsets);
         }
 
         let id = self.unused_id();
@@ -347,7 +409,7 @@ impl FetchSessions {
         if session.is_evictable {
             self.evictable.remove(&(session.cached_size, id));
         }
-        session.cached_size = session.order.len();
+        session.cached_size = session.positions.len();
         session.is_evictable = now_ms.saturating_sub(session.created_ms) > limits::FETCH_SESSION_EVICTION_MS;
         if session.is_evictable {
             self.evictable.insert((session.cached_size, id));
@@ -361,6 +423,11 @@ impl FetchSessions {
             self.evictable.remove(&(session.cached_size, id));
         }
         self.memory.resize(&session.owner, session.memory, 0);
+
+        self.superseded.extend(session.fetch);
+        for (_, watch) in session.idle.into_values() {
+            self.watches.remove(watch);
+        }
     }
 
     /// Draws a positive id that is not in use.
@@ -376,77 +443,63 @@ impl FetchSessions {
 
 impl FetchSession {
     /// Applies the changes of an incremental request. A new partition has no offsets yet, so the next response includes it.
-    fn update(&mut self, updates: &[FetchPartition], forgotten: impl Iterator<Item = (TopicKey, i32)>) {
+    fn update(
+        &mut self,
+        watches: &mut Watches,
+        updates: &[FetchPartition],
+        forgotten: impl Iterator<Item = (TopicKey, i32)>,
+    ) {
         for requested in updates {
-            match self.positions.get(&key(requested)) {
-                Some(position) => {
-                    self.order.get_mut(position).expect("positions index the fetch order").requested = requested.clone()
-                }
-                None => {
-                    let initial = PartitionResponseState {
-                        error: ErrorCode::NONE,
-                        high_watermark: Offset::NONE,
-                        last_stable_offset: Offset::NONE,
-                        log_start_offset: Offset::NONE,
-                        has_records: false,
-                        is_redirected: false,
-                    };
-                    self.add(requested.clone(), initial);
-                }
+            match self.positions.get(&key(requested)).copied() {
+                Some(position) => self.activate(watches, position).requested = requested.clone(),
+                None => self.add(requested.clone(), VisibleOffsets::NONE),
             }
         }
 
         for key in forgotten {
             if let Some(position) = self.positions.remove(&key) {
                 self.memory -= PARTITION_BYTES + key.0.memory();
-                self.order.remove(&position);
+                self.activate(watches, position);
+                self.active.remove(&position);
             }
         }
     }
 
-    /// Appends a partition with the state last sent for it, replacing any earlier entry.
-    fn add(&mut self, requested: FetchPartition, state: PartitionResponseState) {
-        let high_watermark = if state.error.is_none() { state.high_watermark } else { Offset::NONE };
+    /// Returns a partition, after making it active if it was idle. It keeps its place in the fetch order.
+    fn activate(&mut self, watches: &mut Watches, position: u64) -> &mut CachedPartition {
+        self.active.entry(position).or_insert_with(|| {
+            let (cached, watch) = self.idle.remove(&position).expect("a partition is active or idle");
+            watches.remove(watch);
+            cached
+        })
+    }
+
+    /// Appends a partition with the offsets last sent for it, replacing any earlier entry.
+    fn add(&mut self, requested: FetchPartition, offsets: VisibleOffsets) {
         if let Some(position) = self.positions.insert(key(&requested), self.next_position) {
-            self.order.remove(&position);
+            self.active.remove(&position);
         } else {
             self.memory += PARTITION_BYTES + requested.topic.memory();
         }
-        self.order.insert(
-            self.next_position,
-            CachedPartition {
-                requested,
-                high_watermark,
-                last_stable_offset: state.last_stable_offset,
-                log_start_offset: state.log_start_offset,
-            },
-        );
+        self.active.insert(self.next_position, CachedPartition { requested, offsets });
         self.next_position += 1;
     }
 
     /// Returns whether the response must include the partition, and updates the cached state.
     fn must_respond(&mut self, requested: &FetchPartition, state: PartitionResponseState) -> bool {
-        // A later request may have removed the partition.
-        let Some(position) = self.positions.get(&key(requested)).copied() else { return false };
-        let cached = self.order.get_mut(&position).expect("positions index the fetch order");
+        let position = self.positions[&key(requested)];
+        let cached = self.active.get_mut(&position).expect("a fetch has only active partitions");
         let is_error = !state.error.is_none();
-        let changed = state.has_records
-            || state.is_redirected
-            || is_error
-            || cached.high_watermark != state.high_watermark
-            || cached.last_stable_offset != state.last_stable_offset
-            || cached.log_start_offset != state.log_start_offset;
+        let changed = state.has_records || state.is_redirected || is_error || cached.offsets != state.offsets;
 
-        // Ensures that the first response after an error includes the partition.
-        cached.high_watermark = if is_error { Offset::NONE } else { state.high_watermark };
-        cached.last_stable_offset = state.last_stable_offset;
-        cached.log_start_offset = state.log_start_offset;
+        // An error has no offsets, so the first response after it includes the partition.
+        cached.offsets = state.offsets;
 
         // Failing partitions rotate too, or they would use up the byte limit of every fetch.
         if state.has_records || is_error {
-            let cached = self.order.remove(&position).expect("looked up above");
+            let cached = self.active.remove(&position).expect("looked up above");
             self.positions.insert(key(&cached.requested), self.next_position);
-            self.order.insert(self.next_position, cached);
+            self.active.insert(self.next_position, cached);
             self.next_position += 1;
         }
         changed

@@ -403,8 +403,9 @@ delayed_operations! {
     DescribeProducers(DelayedGather<PerPartition<records::describe_producers::PartitionProducers>>): []
         gathers Vec<(usize, records::describe_producers::PartitionProducers)>;
     Fetch(records::fetch::DelayedFetch):
-        [Expired, Interrupted, NewRecords, ReadDone, RemoteBytes, RemoteReading, RemoteBlocked, OriginHasRecords]
-        gathers Vec<(usize, records::fetch::PartitionState)>;
+        [Expired, Interrupted, PartitionChanged, PartitionActivated, ReadDone, RemoteReading, RemoteBlocked,
+            OriginHasRecords]
+        gathers Vec<records::fetch::sub_fetch::SubFetched>;
     InitProducerId(records::init_producer_id::DelayedInitProducerId): [ProposalResult];
     ListOffsets(records::list_offsets::DelayedListOffsets): [LookupDone, Expired]
         gathers Vec<(usize, api::list_offsets::ListOffsetsPartitionResponse)>;

@@ -11,6 +11,7 @@ extern crate alloc;
 mod context;
 mod epoch_bumps;
 mod fetch_session;
+mod fetch_watches;
 mod handlers;
 pub mod node;
 mod purgatory;

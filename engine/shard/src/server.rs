@@ -57,13 +57,14 @@ use scatter_gather::ForwardedRequests;
 use scheduler::{Scheduler, Source, Task};
 
 use crate::context::Context;
+use crate::fetch_watches::{Change, PartitionKey, Watched, Watcher};
 use crate::handlers::cluster::controller_listener;
 use crate::handlers::delayed::{
     Acknowledged, CallCompleted, DelayedOperation, Expired, Forwarded, Interrupted, LookupDone, NewRecords,
-    OriginHasRecords, ProposalResult, ReadBudget, ReadDone, ReadStatus, Registrations, RemoteBlocked, RemoteBytes,
-    RemoteReading, ShareReplied, Status, TlsChecked, Trigger, Wait,
+    OriginHasRecords, PartitionActivated, PartitionChanged, ProposalResult, ReadBudget, ReadDone, ReadStatus,
+    Registrations, RemoteBlocked, RemoteReading, ShareReplied, Status, TlsChecked, Trigger, Wait,
 };
-use crate::handlers::messages::{MovedConnection, ShardRequest, ShardResponse};
+use crate::handlers::messages::{MovedConnection, ShardMessage, ShardRequest, ShardResponse};
 use crate::handlers::records::fetch::sub_fetch;
 use crate::handlers::size_limit::SPARE_ENTRIES;
 use crate::handlers::write_permit::WritePermit;
@@ -86,12 +87,13 @@ pub(crate) struct KafkaServer {
     metadata_writes: MetadataWriteQueue,
     memory: ReadMemory,
     delayed_memory: DelayedMemory,
-    /// Long polls that have ended and wait for their turn to read, in order.
+    /// Long polls whose partitions have changed and that wait for their turn to read, in order.
     woken: VecDeque<RequestId>,
     /// The number of those that have had their turn in this iteration.
     woken_served: usize,
-    /// Scratch buffer, empty between calls.
+    /// Scratch buffers, empty between calls.
     watchers: Vec<(RequestId, usize)>,
+    fetch_watchers: Vec<Watcher>,
     moves: Moves,
     drains: Drains,
     /// Set while the node is cut off from its cluster.
@@ -236,6 +238,12 @@ impl KafkaServer {
 
     /// Delivers acknowledgements, new records and finished reads to the operations that wait for them.
     pub(crate) fn handle_log_events(&mut self, env: &mut Env<'_>, events: &LogEvents) {
+        // This comes first, so that a producer's shard is notified of the records before it acknowledges them.
+        self.announce_changes(env, &events.advanced, Change::Offsets);
+        for (partition, _) in &events.truncated {
+            self.announce_changes(env, &[*partition], Change::Role);
+        }
+
         if events.acks {
             while let Some(id) = self.purgatory.next_acknowledged(|ack| env.cx.partitions.is_durable(ack)) {
                 self.trigger(env, id, Trigger::Acknowledged(Acknowledged));
@@ -275,8 +283,54 @@ impl KafkaServer {
 
     /// Wakes the operations that wait for a partition that was removed or changed its role.
     pub(crate) fn interrupt_watchers(&mut self, env: &mut Env<'_>, partition: PartitionId) {
+        self.announce_changes(env, &[partition], Change::Role);
         for (id, _) in self.purgatory.watchers(partition).collect::<Vec<_>>() {
             self.trigger(env, id, Trigger::Interrupted(Interrupted));
+        }
+    }
+
+    /// Tells the fetches of all shards that local partitions have changed.
+    #[inline]
+    fn announce_changes(&mut self, env: &mut Env<'_>, partitions: &[PartitionId], change: Change) {
+        if env.services.subscriptions.has_subscribers() {
+            for partition in partitions {
+                env.services.subscriptions.handle_change(&env.cx.partitions, *partition, change);
+            }
+            while let Some((origin, changed)) = env.services.subscriptions.poll_notification() {
+                env.services.outbox.send(origin, ShardMessage::PartitionsChanged(changed, change), env.cx.actions);
+            }
+        }
+
+        if !env.services.sessions.watches.is_empty() {
+            for partition in partitions {
+                self.wake_fetches(env, Watched::Local(*partition), change);
+            }
+        }
+    }
+
+    /// Processes the notification of another shard that subscribed partitions have changed.
+    pub(crate) fn handle_remote_changes(&mut self, env: &mut Env<'_>, partitions: &[PartitionKey], change: Change) {
+        for key in partitions {
+            env.services.subscriptions.handle_notification(*key);
+            self.wake_fetches(env, Watched::Remote(*key), change);
+        }
+    }
+
+    /// Delivers a change to the fetches and sessions that watch a partition, oldest first. None of them completes here, so
+    /// the collected watchers stay valid.
+    fn wake_fetches(&mut self, env: &mut Env<'_>, partition: Watched, change: Change) {
+        self.fetch_watchers.extend(env.services.sessions.watches.of(partition));
+        while let Some(watcher) = self.fetch_watchers.pop() {
+            match watcher {
+                Watcher::Fetch { id, entry } => {
+                    self.trigger(env, id, Trigger::PartitionChanged(PartitionChanged(entry as usize, change)));
+                }
+                Watcher::Session { id, position } => {
+                    if let Some((fetch, requested)) = env.services.sessions.handle_change(id, position) {
+                        self.trigger(env, fetch, Trigger::PartitionActivated(PartitionActivated(requested, change)));
+                    }
+                }
+            }
         }
     }
 
@@ -316,18 +370,13 @@ impl KafkaServer {
                 }
             }
             ShardRequest::Fetch(id, fetch) => {
-                let result = sub_fetch::start(&env.cx, id, fetch);
+                let result = sub_fetch::start(env.services, &env.cx, id, fetch);
                 self.apply_result(env, id, None, result);
-                if self.is_stopping {
-                    self.trigger(env, id, Trigger::Interrupted(Interrupted));
-                } else {
-                    self.try_read(env, id);
-                }
+                self.try_read(env, id);
             }
             ShardRequest::Share(id, request) => {
                 env.services.shares.handle_request(&mut env.cx.for_coordinator(), id, request)
             }
-            ShardRequest::FetchDue(id) => self.trigger(env, id, Trigger::Interrupted(Interrupted)),
             ShardRequest::FetchHasRecords(id) => self.trigger(env, id, Trigger::OriginHasRecords(OriginHasRecords)),
             ShardRequest::Cancel(id) => {
                 if let Some(operation) = self.purgatory.take(id) {
@@ -359,7 +408,6 @@ impl KafkaServer {
                 }
             }
             ShardResponse::Appended => self.forwarded.release(from, id),
-            ShardResponse::Available(bytes) => self.trigger(env, id, Trigger::RemoteBytes(RemoteBytes { from, bytes })),
             ShardResponse::Share(reply) => self.trigger(env, id, Trigger::ShareReplied(ShareReplied(from, reply))),
             ShardResponse::Reading => self.trigger(env, id, Trigger::RemoteReading(RemoteReading(from))),
             ShardResponse::Blocked => self.trigger(env, id, Trigger::RemoteBlocked(RemoteBlocked(from))),
@@ -853,7 +901,7 @@ impl KafkaServer {
     /// Delivers an event to a delayed operation, unless that has already completed or been cancelled.
     pub(crate) fn trigger(&mut self, env: &mut Env<'_>, id: RequestId, trigger: Trigger) {
         let Some(operation) = self.purgatory.get_mut(id) else { return };
-        let is_fan_out = matches!(trigger, Trigger::NewRecords(_));
+        let is_fan_out = matches!(trigger, Trigger::PartitionChanged(_) | Trigger::PartitionActivated(_));
 
         // The event may change the amount of records that the operation holds.
         self.memory.used_bytes -= operation.held_bytes();
@@ -861,26 +909,21 @@ impl KafkaServer {
         self.memory.used_bytes += operation.held_bytes();
 
         match status {
-            Status::Pending => {}
-            Status::Poll(deadline) => {
-                if let Some(deadline) = deadline {
-                    self.purgatory.set_deadline(id, deadline);
-                }
-                self.try_read(env, id);
-            }
-            Status::ReadyToRead => {
-                self.purgatory.unwatch(id);
-                if is_fan_out {
-                    // One append may wake any number of consumers. Producers get their responses first.
-                    self.woken.push_back(id);
-                } else {
-                    self.try_read(env, id);
-                }
-            }
+            Status::Pending => return,
+            Status::Poll(None) => {}
+            Status::Poll(Some(deadline)) => self.purgatory.set_deadline(id, deadline),
+            Status::ReadyToRead => self.purgatory.unwatch(id),
             Status::Complete => {
                 self.complete(env, id);
-                self.flush(env, id.connection);
+                return self.flush(env, id.connection);
             }
+        }
+
+        if is_fan_out {
+            // One append may wake any number of consumers. Producers get their responses first.
+            self.woken.push_back(id);
+        } else {
+            self.try_read(env, id);
         }
     }
 

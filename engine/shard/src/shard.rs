@@ -189,6 +189,11 @@ impl Shard {
         (&mut self.server, &mut self.logs, &mut self.metadata, &mut self.config)
     }
 
+    #[cfg(test)]
+    pub(crate) fn services(&mut self) -> &mut Services {
+        &mut self.services
+    }
+
     /// Sets the log levels of the process, which clients describe and change through this shard (KIP-412).
     pub fn set_loggers(&mut self, loggers: Arc<Loggers>) {
         self.loggers = loggers;
@@ -489,6 +494,10 @@ impl Shard {
             ShardMessage::Response(id, response) => {
                 let (server, _, mut env) = self.split(now, actions);
                 server.handle_shard_response(&mut env, from, id, response);
+            }
+            ShardMessage::PartitionsChanged(partitions, change) => {
+                let (server, _, mut env) = self.split(now, actions);
+                server.handle_remote_changes(&mut env, &partitions, change);
             }
             ShardMessage::Control(message) => self.handle_control_message(now, message, actions),
             ShardMessage::Call(call) => self.calls.handle_shard_call(from, call),

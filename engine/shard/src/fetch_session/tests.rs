@@ -4,7 +4,7 @@ use alloc::collections::BTreeSet;
 use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_base::types::{LeaderEpoch, Offset};
+use corelog_base::types::{ConnectionId, LeaderEpoch, Offset};
 use proptest::prelude::*;
 use smallvec::smallvec;
 
@@ -28,16 +28,20 @@ fn requested(topic: u8, partition: i32, fetch_offset: i64) -> FetchPartition {
 fn without_records(high_watermark: i64) -> PartitionResponseState {
     PartitionResponseState {
         error: ErrorCode::NONE,
-        high_watermark: Offset(high_watermark),
-        last_stable_offset: Offset(high_watermark),
-        log_start_offset: Offset(0),
+        offsets: VisibleOffsets {
+            log_start: Offset(0),
+            last_stable: Offset(high_watermark),
+            high_watermark: Offset(high_watermark),
+        },
         has_records: false,
         is_redirected: false,
+        idle: None,
     }
 }
 
 fn request(id: i32, epoch: i32) -> SessionRequest<'static> {
-    SessionRequest { id, epoch, uses_topic_ids: true, principal: &Principal::Anonymous }
+    let fetch = RequestId { connection: ConnectionId(1), number: 0 };
+    SessionRequest { id, epoch, uses_topic_ids: true, principal: &Principal::Anonymous, fetch, view: None }
 }
 
 /// Performs a full fetch and returns the session id.
@@ -278,9 +282,9 @@ proptest! {
             prop_assert_eq!(sessions.finish(0, &context, &partitions, &state, &mut send), Ok(id));
             let mut served = BTreeSet::new();
             for ((known, state), sent) in model.iter_mut().zip(&state).zip(&send) {
-                let is_changed = !state.error.is_none() || state.has_records || known.last_sent != Some(state.high_watermark.0);
+                let is_changed = !state.error.is_none() || state.has_records || known.last_sent != Some(state.offsets.high_watermark.0);
                 prop_assert_eq!(*sent, is_changed, "{:?} {:?}", known, state);
-                known.last_sent = state.error.is_none().then_some(state.high_watermark.0);
+                known.last_sent = state.error.is_none().then_some(state.offsets.high_watermark.0);
                 if state.has_records || !state.error.is_none() {
                     served.insert(key(&known.requested));
                 }

@@ -24,6 +24,8 @@ use corelog_wire::error_code::ErrorCode;
 use super::response::Frame;
 use super::{Delayed, Env, HandlerResult, Services, SubResponse};
 use crate::context::Context;
+use crate::fetch_session::FetchPartition;
+use crate::fetch_watches::Change;
 
 /// A request that cannot complete immediately. Ends with exactly one of `on_complete` and `on_cancel`.
 pub(crate) trait DelayedOperation: Sized {
@@ -164,7 +166,11 @@ pub(crate) struct CallReturned(pub(crate) usize, pub(crate) ErrorCode, pub(crate
 pub(crate) struct ShareReplied(pub(crate) ShardId, pub(crate) share::Reply);
 /// The high watermark or log start offset may have advanced for the entry with this index.
 pub(crate) struct NewRecords(pub(crate) usize);
-/// A partition was removed or changed its role, the origin shard stopped waiting, memory is short, or shutdown began.
+/// The partition of the fetch's entry with this index changed.
+pub(crate) struct PartitionChanged(pub(crate) usize, pub(crate) Change);
+/// An idle partition of the fetch's session changed.
+pub(crate) struct PartitionActivated(pub(crate) FetchPartition, pub(crate) Change);
+/// A partition was removed or changed its role, a fetch lost its session, memory is short, or shutdown began.
 pub(crate) struct Interrupted;
 /// A shard started reading from disk for its sub-fetch.
 pub(crate) struct RemoteReading(pub(crate) ShardId);
@@ -172,12 +178,6 @@ pub(crate) struct RemoteReading(pub(crate) ShardId);
 pub(crate) struct RemoteBlocked(pub(crate) ShardId);
 /// The origin of a sub-fetch holds records until the sub-fetch responds.
 pub(crate) struct OriginHasRecords;
-
-/// A shard reported the bytes available to its sub-fetch.
-pub(crate) struct RemoteBytes {
-    pub(crate) from: ShardId,
-    pub(crate) bytes: u64,
-}
 
 /// The disk read for entry `index` finished.
 pub(crate) struct ReadDone {
@@ -205,7 +205,8 @@ pub(crate) enum Trigger {
     RemoteReading(RemoteReading),
     RemoteBlocked(RemoteBlocked),
     OriginHasRecords(OriginHasRecords),
-    RemoteBytes(RemoteBytes),
+    PartitionChanged(PartitionChanged),
+    PartitionActivated(PartitionActivated),
     ReadDone(ReadDone),
 }
 

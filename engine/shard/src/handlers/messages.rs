@@ -7,7 +7,7 @@
 //! - Messages between two shards arrive in order, so every owner applies a connection's Produce requests in order.
 //! - A sub-request gets exactly one response unless it is cancelled.
 //! - An owner handles a sub-request only after applying all metadata that the origin had applied.
-//! - The number of messages in flight is bounded by the per-connection request limits.
+//! - The number of messages in flight is bounded by the per-connection request limits and by the subscriptions.
 
 use alloc::boxed::Box;
 use alloc::collections::BTreeSet;
@@ -29,6 +29,7 @@ use super::client_info::ClientInfo;
 use super::records::fetch::sub_request::SubFetch;
 use super::{Request, RequestError, SubResponse};
 use crate::epoch_bumps::RefusedProducer;
+use crate::fetch_watches::{Change, PartitionKey};
 use crate::quota::UsageReport;
 
 /// A message from one shard to another, opaque to the reactor.
@@ -42,6 +43,8 @@ pub(crate) enum ShardMessage {
     Request { metadata_offset: u64, request: ShardRequest },
     /// To an origin.
     Response(RequestId, ShardResponse),
+    /// To an origin: these partitions have changed, which ends its subscriptions to them.
+    PartitionsChanged(Vec<PartitionKey>, Change),
     /// From or to the control plane.
     Control(ControlMessage),
     /// A call to a partition's leader, or its result.
@@ -117,8 +120,6 @@ pub(crate) enum ShardRequest {
     Handle(Request),
     /// Start a sub-fetch.
     Fetch(RequestId, SubFetch),
-    /// End the long poll of a sub-fetch.
-    FetchDue(RequestId),
     /// Answer a sub-fetch without records rather than wait for read memory.
     FetchHasRecords(RequestId),
     /// Drop a sub-fetch without responding.
@@ -136,8 +137,6 @@ pub(crate) enum ShardResponse {
     Failed(RequestError),
     /// A Produce request was appended and waits for replication. Its frame is no longer held.
     Appended,
-    /// A waiting sub-fetch has this many bytes available.
-    Available(u64),
     /// A sub-fetch has started reading from disk.
     Reading,
     /// A sub-fetch waits for read memory.

@@ -24,13 +24,14 @@ use corelog_partition::{LogEvents, PartitionId};
 use corelog_wire::ids::TopicId;
 
 use super::client_info::ClientInfo;
-use super::delayed::{GroupJoined, GroupSynced, GroupWritten, ShareReplied, TransactionChanged, Trigger};
+use super::delayed::{GroupJoined, GroupSynced, GroupWritten, Interrupted, ShareReplied, TransactionChanged, Trigger};
 use super::described::DescribedBytes;
 use super::messages::{MissingTopics, Outbox, ShardMessage, ShardRequest, ShardResponse};
 use super::records::init_producer_id::ProducerIds;
 use super::topics::creator::TopicCreator;
 use crate::context::Context;
 use crate::fetch_session::FetchSessions;
+use crate::fetch_watches::Subscriptions;
 use crate::security::audit::Quoted;
 use crate::security::sasl::Entropy;
 use crate::telemetry::Telemetry;
@@ -47,6 +48,7 @@ pub(crate) struct Identity {
 pub(crate) struct Services {
     pub(crate) identity: Identity,
     pub(crate) sessions: FetchSessions,
+    pub(crate) subscriptions: Subscriptions,
     pub(crate) producer_ids: ProducerIds,
     pub(crate) topic_creator: TopicCreator,
     pub(crate) coordinator: GroupCoordinator,
@@ -69,6 +71,8 @@ pub(crate) struct Services {
     pub(crate) share_topics: BTreeMap<TopicId, ShareRequestCounts>,
     /// Rate limit for the topics of share groups in [`Self::create_topics`].
     next_topic_creation: Instant,
+    #[cfg(test)]
+    pub(crate) examined_partitions: usize,
 }
 
 /// Calls a method of every [`Coordinator`] in order, and returns the results. Unlike trait objects, this inlines the checks
@@ -115,6 +119,7 @@ impl Services {
             identity,
             high_watermarks: RemoteHighWatermarks::default(),
             sessions: FetchSessions::new(config.fetch.sessions_max, session_bytes_max, seed),
+            subscriptions: Subscriptions::default(),
             described: DescribedBytes::default(),
             producer_ids: ProducerIds::default(),
             topic_creator: TopicCreator::new(seed),
@@ -133,6 +138,17 @@ impl Services {
             share_requests: ShareRequestCounts::default(),
             share_topics: BTreeMap::new(),
             next_topic_creation: Instant::ZERO,
+            #[cfg(test)]
+            examined_partitions: 0,
+        }
+    }
+
+    /// In tests, counts that a Fetch or ShareFetch has looked up a partition.
+    #[inline]
+    pub(crate) fn count_examined_partition(&mut self) {
+        #[cfg(test)]
+        {
+            self.examined_partitions += 1;
         }
     }
 
@@ -248,7 +264,7 @@ impl Services {
         true
     }
 
-    /// Returns the next coordinator result for a delayed operation.
+    /// Returns the next event of a coordinator or a session for a delayed operation.
     #[inline]
     pub(crate) fn poll_trigger(&mut self, cx: &mut Context<'_>) -> Option<(RequestId, Trigger)> {
         while let Some((id, reply)) = self.shares.poll_reply() {
@@ -259,6 +275,9 @@ impl Services {
             self.outbox.send(id.connection.shard(), response, cx.actions);
         }
 
+        if let Some(id) = self.sessions.poll_superseded() {
+            return Some((id, Trigger::Interrupted(Interrupted)));
+        }
         if let Some((id, outcome)) = self.transactions.poll_reply() {
             return Some((id, Trigger::TransactionChanged(TransactionChanged(outcome))));
         }
@@ -288,7 +307,7 @@ impl Env<'_> {
                 self.cx.metadata.image().offset().0
             }
             // These only end an earlier sub-request, so they depend on no metadata.
-            ShardRequest::FetchDue(_) | ShardRequest::FetchHasRecords(_) | ShardRequest::Cancel(_) => 0,
+            ShardRequest::FetchHasRecords(_) | ShardRequest::Cancel(_) => 0,
         };
         self.services.outbox.send(owner, ShardMessage::Request { metadata_offset, request }, self.cx.actions);
     }

@@ -77,6 +77,8 @@ pub(crate) struct Connection {
     pub(super) affinity: Affinity,
     /// The shard to move to once no request is left. Input is paused meanwhile.
     pub(super) destination: Option<ShardId>,
+    /// The owners below this one have already given credit to the next request.
+    pub(super) credited_below: ShardId,
     closing: bool,
 }
 
@@ -116,6 +118,7 @@ impl Connection {
             client: Client::UNTRACKED,
             affinity: Affinity::default(),
             destination: None,
+            credited_below: ShardId(0),
             closing: false,
         }
     }
@@ -243,6 +246,7 @@ impl Connection {
         self.last_dispatched = Received::new(&frame, at);
         self.api = frame.first_chunk().copied().unwrap_or_default();
         self.input_queue_bytes -= frame.len();
+        self.credited_below = ShardId(0);
         if self.input_queue.is_empty() && self.input_queue.capacity() > INPUT_QUEUE_RETAINED {
             // Release the memory after a burst.
             self.input_queue = VecDeque::new();

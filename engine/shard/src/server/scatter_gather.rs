@@ -1,9 +1,13 @@
 //! Scatter-gather of requests that span shards: forwarding, and a bound on the forwarded bytes.
+//!
+//! A Produce request needs *credit* from each owner of its partitions. There is credit while that owner and the request's
+//! connection together hold less than is left of the shard's budget, so neither can use it up. This is the dynamic
+//! threshold of [`corelog_base::fair_limit`]. A small part is guaranteed to every owner, since one frame can exceed the budget.
 
 use alloc::collections::BTreeMap;
 
 use corelog_base::limits;
-use corelog_base::types::{ConnectionId, RequestId, ShardId};
+use corelog_base::types::{ConnectionId, IdMap, RequestId, ShardId};
 
 use crate::context::Context;
 use crate::handlers::messages::ShardRequest;
@@ -14,6 +18,10 @@ use crate::handlers::{ApiSpec, Env, Request};
 pub(super) struct ForwardedRequests {
     frames: BTreeMap<(RequestId, ShardId), usize>,
     bytes: usize,
+    /// Any one owner keeps the whole frame in memory, so each is charged for all of it.
+    by_owner: IdMap<ShardId, usize>,
+    /// Has no zeros.
+    by_connection: IdMap<ConnectionId, usize>,
 }
 
 impl ForwardedRequests {
@@ -23,9 +31,11 @@ impl ForwardedRequests {
         let bytes = if is_exempt { 0 } else { request.frame.len() };
 
         // All owners share one frame.
-        if !self.is_forwarded(request.id) {
+        if bytes > 0 && !self.is_forwarded(request.id) {
             self.bytes += bytes;
+            *self.by_connection.entry(request.id.connection).or_default() += bytes;
         }
+        *self.by_owner.entry(owner).or_default() += bytes;
         let previous = self.frames.insert((request.id, owner), bytes);
         assert!(previous.is_none(), "request forwarded to the same shard twice");
         env.send_request(owner, ShardRequest::Handle(request));
@@ -34,10 +44,17 @@ impl ForwardedRequests {
     /// Stops counting a frame once all owners have released it. An owner releases a Produce request twice: when it is
     /// appended, and when it completes.
     pub(super) fn release(&mut self, owner: ShardId, id: RequestId) {
-        if let Some(bytes) = self.frames.remove(&(id, owner))
-            && !self.is_forwarded(id)
-        {
-            self.bytes -= bytes;
+        let Some(bytes @ 1..) = self.frames.remove(&(id, owner)) else { return };
+        *self.by_owner.get_mut(&owner).expect("charged with the frame") -= bytes;
+        if self.is_forwarded(id) {
+            return;
+        }
+
+        self.bytes -= bytes;
+        let held = self.by_connection.get_mut(&id.connection).expect("charged with the frame");
+        *held -= bytes;
+        if *held == 0 {
+            self.by_connection.remove(&id.connection);
         }
     }
 
@@ -51,10 +68,18 @@ impl ForwardedRequests {
         next.is_some_and(|((id, _), _)| id.connection == connection)
     }
 
-    /// Whether further Produce requests must wait.
-    pub(super) fn is_full(&self, cx: &Context<'_>) -> bool {
-        let limit = cx.config.memory.frames / limits::FORWARDED_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
-        self.bytes >= usize::try_from(limit).unwrap_or(usize::MAX).max(limits::FORWARDED_BYTES_MIN)
+    /// Whether every connection has credit from every owner, so that a request need not be decoded to find out.
+    #[inline]
+    pub(super) fn has_credit_for_all(&self, cx: &Context<'_>) -> bool {
+        self.bytes == 0 || 3 * self.bytes < budget(cx)
+    }
+
+    /// Whether a connection may forward a Produce request to `owner`. `None` stands for one that holds nothing.
+    pub(super) fn has_credit(&self, cx: &Context<'_>, owner: ShardId, connection: Option<ConnectionId>) -> bool {
+        let of_owner = self.by_owner.get(&owner).copied().unwrap_or(0);
+        let of_connection = connection.and_then(|id| self.by_connection.get(&id)).copied().unwrap_or(0);
+        let guaranteed = budget(cx) / (2 * cx.topology.shard_count as usize);
+        of_owner + of_connection < budget(cx).saturating_sub(self.bytes).max(guaranteed)
     }
 
     pub(super) fn bytes(&self) -> usize {
@@ -65,6 +90,12 @@ impl ForwardedRequests {
     pub(super) fn len(&self) -> usize {
         self.frames.len()
     }
+}
+
+/// Returns the shard's budget in bytes. One owner can get half of it, and one connection a third.
+fn budget(cx: &Context<'_>) -> usize {
+    let half = cx.config.memory.frames / limits::FORWARDED_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
+    2 * (half as usize).max(limits::FORWARDED_BYTES_MIN)
 }
 
 #[cfg(test)]

@@ -10,7 +10,8 @@ use alloc::vec::Vec;
 
 use corelog_base::io::Action;
 use corelog_base::limits;
-use corelog_base::types::{ConnectionId, Instant, Micros, Principal, RequestId};
+use corelog_base::types::{ConnectionId, Instant, Micros, Principal, RequestId, ShardId};
+use corelog_metadata::ids::{PartitionIndex, TopicId};
 use corelog_partition::transaction_writes::Verdict;
 
 use super::connection::Connection;
@@ -18,7 +19,7 @@ use super::connections::Connections;
 use super::read_memory::ReadMemory;
 use super::scatter_gather::ForwardedRequests;
 use crate::context::Context;
-use crate::handlers::records::produce::{PendingBatch, SuspendedProduce, any_partition, is_led_by_node};
+use crate::handlers::records::produce::{PendingBatch, SuspendedProduce, any_partition, is_led_by_node, remote_owners};
 use crate::handlers::{ApiSpec, Request};
 
 /// From this size on, a request other than Produce counts towards the budget for large responses. It may have thousands of
@@ -79,19 +80,23 @@ pub(super) struct Scheduler {
     blocked_on_memory: VecDeque<ConnectionId>,
     /// Whether read memory was released after the last attempt to dispatch from `blocked_on_memory`.
     has_memory: bool,
-    /// Connections whose next Produce request waits for other shards to release forwarded frames.
-    blocked_on_forwarding: VecDeque<ConnectionId>,
+    /// Connections whose next Produce request waits for the credit of an owner. No queue is empty.
+    blocked_on_forwarding: BTreeMap<ShardId, VecDeque<ConnectionId>>,
     /// Connections whose next request or response may be large, while this iteration's budget for those is exhausted.
     blocked_on_budget: VecDeque<ConnectionId>,
     /// The part of that budget that is used.
     large_response_bytes: usize,
 }
 
-/// Returns whether `frame` is a Produce request only for partitions that this broker does not lead. It needs no log capacity, and after a
-/// transfer its error must reach the producer before that retries the preceding batches.
+/// Returns whether `frame` is a Produce request only for partitions that this shard does not lead. It needs no log capacity here, and
+/// after a transfer its error must reach the producer before that retries the preceding batches.
 #[cold]
-fn is_misdirected(cx: &Context<'_>, frame: &[u8]) -> bool {
-    !any_partition(cx, frame, |key, _| is_led_by_node(cx, key)) && any_partition(cx, frame, |_, _| true)
+fn appends_elsewhere(cx: &Context<'_>, frame: &[u8]) -> bool {
+    let is_led_here = |(topic_id, index): (TopicId, PartitionIndex), _| {
+        is_led_by_node(cx, (topic_id, index))
+            && cx.metadata.image().topic_by_id(topic_id).is_some_and(|topic| cx.owns(topic, index.0))
+    };
+    !any_partition(cx, frame, is_led_here) && any_partition(cx, frame, |_, _| true)
 }
 
 impl Scheduler {
@@ -137,12 +142,11 @@ impl Scheduler {
             }
             return true;
         }
-        if forwarded.is_full(cx) {
-            enqueue(&mut self.blocked_on_forwarding, id, connection);
+        if !forwarded.has_credit_for_all(cx) && !self.take_credit(cx, id, connection, forwarded) {
             return false;
         }
         let has_capacity = (was_first || self.blocked_producers.is_empty()) && cx.partitions.can_accept(0);
-        let is_admitted = has_capacity || connection.next_frame().is_some_and(|frame| is_misdirected(cx, frame));
+        let is_admitted = has_capacity || connection.next_frame().is_some_and(|frame| appends_elsewhere(cx, frame));
         if !is_admitted && connection.enqueue() {
             if was_first {
                 self.blocked_producers.push_front(Source::Connection(id));
@@ -151,6 +155,50 @@ impl Scheduler {
             }
         }
         is_admitted
+    }
+
+    /// Returns whether all owners have credit for the connection's next request, and otherwise queues it for the first without.
+    ///
+    /// No owner is asked twice, or a request for many busy owners would wait until all have credit at the same moment.
+    #[cold]
+    fn take_credit(
+        &mut self,
+        cx: &Context<'_>,
+        id: ConnectionId,
+        connection: &mut Connection,
+        forwarded: &ForwardedRequests,
+    ) -> bool {
+        for owner in remote_owners(cx, connection.next_frame().expect("a request is being admitted")) {
+            if owner >= connection.credited_below && !forwarded.has_credit(cx, owner, Some(id)) {
+                connection.credited_below = owner;
+                if connection.enqueue() {
+                    self.blocked_on_forwarding.entry(owner).or_default().push_back(id);
+                }
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Removes the first connection that has got the credit that it waited for.
+    #[inline]
+    fn poll_credit(&mut self, cx: &Context<'_>, forwarded: &ForwardedRequests) -> Option<ConnectionId> {
+        if self.blocked_on_forwarding.is_empty() {
+            return None;
+        }
+
+        for (&owner, queue) in &mut self.blocked_on_forwarding {
+            if forwarded.has_credit(cx, owner, None)
+                && let Some(position) = queue.iter().position(|id| forwarded.has_credit(cx, owner, Some(*id)))
+            {
+                let id = queue.remove(position);
+                if queue.is_empty() {
+                    self.blocked_on_forwarding.remove(&owner);
+                }
+                return id;
+            }
+        }
+        None
     }
 
     /// Charges a response of an API with [`ApiSpec::has_large_response`].
@@ -179,7 +227,7 @@ impl Scheduler {
         }
         if !appends_records
             || self.blocked_producers.is_empty() && cx.partitions.can_accept(0)
-            || is_misdirected(cx, &request.frame)
+            || appends_elsewhere(cx, &request.frame)
         {
             return Some(request);
         }
@@ -416,7 +464,7 @@ impl Scheduler {
         let id = self
             .blocked_on_memory
             .pop_front_if(|_| !memory.is_over_hard_limit(cx))
-            .or_else(|| self.blocked_on_forwarding.pop_front_if(|_| !forwarded.is_full(cx)))
+            .or_else(|| self.poll_credit(cx, forwarded))
             .or_else(|| self.blocked_on_budget.pop_front_if(|_| has_budget))
             .or_else(|| self.ready.pop_front())?;
         if let Some(connection) = connections.get(id) {
@@ -458,9 +506,11 @@ impl Scheduler {
     pub(super) fn remove(&mut self, id: ConnectionId) {
         self.blocked_producers.retain(|queued| *queued != Source::Connection(id));
         let Self { ready, blocked_on_memory, blocked_on_forwarding, blocked_on_budget, .. } = self;
-        for queue in [ready, blocked_on_memory, blocked_on_forwarding, blocked_on_budget] {
+        for queue in [ready, blocked_on_memory, blocked_on_budget].into_iter().chain(blocked_on_forwarding.values_mut())
+        {
             queue.retain(|queued| *queued != id);
         }
+        blocked_on_forwarding.retain(|_, queue| !queue.is_empty());
     }
 
     /// Asks for another iteration if blocked connections can use memory that was released since [`Self::poll`].
@@ -490,7 +540,9 @@ impl Scheduler {
 
     #[cfg(test)]
     pub(super) fn len(&self) -> usize {
-        let blocked = self.blocked_on_memory() + self.blocked_on_forwarding.len() + self.blocked_on_budget.len();
+        let blocked = self.blocked_on_memory()
+            + self.blocked_on_forwarding.values().flatten().count()
+            + self.blocked_on_budget.len();
         self.ready.len() + self.blocked_producers() + blocked
     }
 }

@@ -56,6 +56,14 @@ pub(crate) fn on_shard(shard: u16, number: u64) -> u64 {
 /// Connection number used by [`TestBroker::produce`].
 const PRODUCER: u64 = 1_000_000;
 
+/// The result of [`TestBroker::take_work`].
+#[derive(Debug)]
+pub(crate) struct Work {
+    /// Without those from and to the control plane.
+    pub(crate) shard_messages: usize,
+    pub(crate) examined_partitions: usize,
+}
+
 pub(crate) struct TestBroker {
     /// The shards, and then the control plane.
     machines: Vec<Machine>,
@@ -65,6 +73,9 @@ pub(crate) struct TestBroker {
     pub(crate) stalled: BTreeSet<ShardId>,
     /// Messages from the control plane to this shard are held.
     delayed_shard: Option<ShardId>,
+    /// Whether messages wait for [`Self::deliver_one`] or [`Self::release_messages`].
+    pub(crate) holds_messages: bool,
+    shard_messages: usize,
     disk: CountingDisk,
     pub(crate) now: Now,
     /// Log output.
@@ -152,6 +163,8 @@ impl TestBroker {
             in_transit: VecDeque::new(),
             stalled: BTreeSet::new(),
             delayed_shard: None,
+            holds_messages: false,
+            shard_messages: 0,
             disk,
             now,
             messages: vec![],
@@ -322,7 +335,7 @@ impl TestBroker {
     pub(crate) fn deliver(&mut self) {
         let mut kept = VecDeque::new();
         while let Some((from, to, message)) = self.in_transit.pop_front() {
-            let is_held = from == self.control_id() && self.delayed_shard == Some(to);
+            let is_held = self.holds_messages || (from == self.control_id() && self.delayed_shard == Some(to));
             let has_successor = self.in_transit.front().is_some_and(|(_, next, _)| *next == to);
             if is_held || self.stalled.contains(&to) {
                 kept.push_back((from, to, message));
@@ -338,6 +351,21 @@ impl TestBroker {
         self.in_transit = kept;
     }
 
+    /// Delivers the oldest message between a random pair of shards, if there is any.
+    pub(crate) fn deliver_one(&mut self, random: &mut fastrand::Rng) {
+        let Some(&(from, to, _)) = random.choice(&self.in_transit) else { return };
+        let oldest = self.in_transit.iter().position(|it| (it.0, it.1) == (from, to)).expect("chosen above");
+        let (_, _, message) = self.in_transit.remove(oldest).expect("found above");
+        self.poll_shard(to, Event::Message { from, message });
+    }
+
+    /// Returns the work of all shards since the last call.
+    pub(crate) fn take_work(&mut self) -> Work {
+        let shards = self.machines.iter_mut().filter_map(Machine::as_shard_mut);
+        let examined_partitions = shards.map(|shard| core::mem::take(&mut shard.services().examined_partitions)).sum();
+        Work { shard_messages: core::mem::take(&mut self.shard_messages), examined_partitions }
+    }
+
     /// Holds messages from the control plane to `shard`.
     pub(crate) fn delay_metadata_to(&mut self, shard: ShardId) {
         self.delayed_shard = Some(shard);
@@ -346,6 +374,7 @@ impl TestBroker {
     /// Delivers the held messages.
     pub(crate) fn release_messages(&mut self) {
         self.delayed_shard = None;
+        self.holds_messages = false;
         self.deliver();
     }
 
@@ -408,6 +437,7 @@ impl TestBroker {
                 }
                 Action::PauseInput(connection) => assert!(self.paused.insert(connection), "paused twice"),
                 Action::Send { to } => {
+                    self.shard_messages += usize::from(![shard, to].contains(&self.control_id()));
                     self.in_transit.push_back((shard, to, self.machines[usize::from(shard.0)].take_message()))
                 }
                 Action::ResumeInput(connection) => assert!(self.paused.remove(&connection), "resumed while not paused"),
@@ -657,6 +687,10 @@ impl TestBroker {
             client_id: Some("test"),
         };
         encode_request(&header, request).unwrap().concat()[4..].to_vec()
+    }
+
+    pub(crate) fn has_reply(&self, id: ConnectionId) -> bool {
+        self.replies.get(&id).is_some_and(|replies| !replies.is_empty())
     }
 
     /// The next reply on a connection, in order; `None` if there is none yet.

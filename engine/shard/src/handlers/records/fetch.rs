@@ -2,7 +2,7 @@
 //!
 //! A fetch is *waiting* until `min_bytes` are available, it times out or a partition fails. It is then *ready*, and
 //! starts *reading* once its response is next on the connection. Partitions on other shards are read through
-//! [`sub_fetch`].
+//! [`sub_fetch`]. While it waits, it [watches](crate::fetch_watches) its partitions and examines only those that change.
 //!
 //! Responses respect the client's and broker's size limits, except that the first batch is always returned so that
 //! consumers make progress (KIP-74). Records at or above the high watermark are never returned, nor, with
@@ -12,6 +12,7 @@ mod authorization;
 pub(crate) mod sub_fetch;
 pub(crate) mod sub_request;
 
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -19,10 +20,10 @@ use authorization::Reader;
 use corelog_base::config::BrokerConfig;
 use corelog_base::io::FileRange;
 use corelog_base::limits;
-use corelog_base::types::{Instant, LeaderEpoch, Offset, RequestId, ShardId};
+use corelog_base::types::{LeaderEpoch, Offset, RequestId};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::limits::TOPIC_NAME_BYTES_MAX;
-use corelog_metadata::{MetadataImage, TopicImage};
+use corelog_metadata::{MetadataImage, PartitionAssignment, TopicImage};
 use corelog_partition::{
     EpochEnd, Fetched, Offsets, PartitionId, Read, ReadId, ReadOwner, ReadPool, ReadRequest, ReplicaHandle,
 };
@@ -36,14 +37,16 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::primitives::Records;
 use smallvec::{SmallVec, smallvec};
-use sub_fetch::{InboundSubFetch, OutboundSubFetch};
+use sub_fetch::{InboundSubFetch, OutboundSubFetch, Remote, RemoteStage};
 
 use crate::context::Context;
 use crate::fetch_session::{
-    FetchContext, FetchPartition, FetchPartitions, NO_SESSION, PartitionResponseState, SessionRequest, TopicKey,
+    FetchContext, FetchPartition, FetchPartitions, NO_SESSION, PartitionResponseState, SessionRequest, TopicKey, View,
 };
+use crate::fetch_watches::{Change, Subscriptions, VisibleOffsets, WATCH_BYTES, WatchId, Watched, Watcher, Watches};
 use crate::handlers::delayed::{
-    DelayedOperation, Interrupted, NewRecords, ReadBudget, ReadDone, ReadStatus, Status, TryComplete, Wait,
+    DelayedOperation, Interrupted, PartitionActivated, PartitionChanged, ReadBudget, ReadDone, ReadStatus, Status,
+    TryComplete, Wait,
 };
 use crate::handlers::leader_endpoints::LeaderEndpoints;
 use crate::handlers::messages::{ShardRequest, ShardResponse};
@@ -64,8 +67,6 @@ const FIRST_WITH_REPLICA_STATE: i16 = 15;
 const FIRST_WITH_STORAGE_ERROR: i16 = 6;
 /// The isolation level that hides open and aborted transactions.
 pub(super) const READ_COMMITTED: i8 = 1;
-/// Estimated memory of watching one partition in the purgatory.
-const WATCH_BYTES: usize = 48;
 /// Sent by clients to skip leader epoch validation.
 const UNKNOWN_EPOCH: LeaderEpoch = LeaderEpoch(-1);
 
@@ -88,12 +89,18 @@ pub(crate) struct DelayedFetch {
     /// Bytes counted towards `min_bytes`.
     available: u64,
     stage: FetchStage,
-    /// Sub-fetches sent to other shards.
+    /// The offset of the metadata with which the fetch began.
+    metadata_offset: u64,
+    /// Whether to ask the owners even about subscribed partitions.
+    asks_owners: bool,
+    /// Whether a partition may be in [`RemoteStage::Unknown`].
+    needs_scatter: bool,
+    /// Sub-fetches in flight, at most one for each shard.
     outbound: Vec<OutboundSubFetch>,
-    /// Record bytes received from other shards.
+    /// Memory of the records received from other shards, in bytes.
     gathered_bytes: usize,
     /// Set if this is a sub-fetch from another shard.
-    inbound: Option<InboundSubFetch>,
+    inbound: Option<Box<InboundSubFetch>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -102,8 +109,8 @@ enum FetchStage {
     Waiting,
     /// The long poll is over. Unless `is_fresh`, partitions must be resolved again before reading.
     Ready { is_fresh: bool },
-    /// `outstanding` reads are in flight; completed reads hold `held_bytes` of memory.
-    Reading { outstanding: usize, held_bytes: usize },
+    /// `outstanding` disk reads are in flight; completed ones hold `held_bytes` of memory. Each shard may read `shard_bytes`.
+    Reading { outstanding: usize, held_bytes: usize, shard_bytes: usize },
 }
 
 /// Per-partition state and result of a fetch.
@@ -111,14 +118,16 @@ enum FetchStage {
 pub(crate) struct PartitionState {
     /// The local replica to read. `None` if the partition is remote, has failed or is redirected.
     id: Option<PartitionId>,
-    /// The owning shard, if the partition is remote.
-    remote_shard: Option<ShardId>,
+    /// Set if another shard owns the partition.
+    remote: Option<Remote>,
+    /// Set from the start of a long poll until reading starts.
+    watch: Option<WatchId>,
+    /// Whether the partition has changed since it was resolved.
+    is_stale: bool,
     error: ErrorCode,
     /// Bytes counted towards `min_bytes`.
     available_bytes: u64,
-    high_watermark: Offset,
-    last_stable_offset: Offset,
-    log_start_offset: Offset,
+    offsets: VisibleOffsets,
     /// The diverging epoch and its end offset.
     diverging: Option<EpochEnd>,
     /// Leader ID and epoch, if the client's metadata is stale.
@@ -132,12 +141,12 @@ impl PartitionState {
     fn with_error(error: ErrorCode) -> Self {
         Self {
             id: None,
-            remote_shard: None,
+            remote: None,
+            watch: None,
+            is_stale: false,
             error,
             available_bytes: 0,
-            high_watermark: Offset::NONE,
-            last_stable_offset: Offset::NONE,
-            log_start_offset: Offset::NONE,
+            offsets: VisibleOffsets::NONE,
             diverging: None,
             leader: None,
             preferred_replica: None,
@@ -162,20 +171,33 @@ impl PartitionState {
         self.diverging.is_some() || self.preferred_replica.is_some()
     }
 
-    /// Discards the offsets and records, and reports `error` instead.
-    fn fail(&mut self, error: ErrorCode) {
-        *self = Self { leader: self.leader, remote_shard: self.remote_shard, ..Self::with_error(error) };
+    /// Whether the client must act before it can read on.
+    fn is_failed_or_redirected(&self) -> bool {
+        !self.error.is_none() || self.is_redirected()
     }
 
-    fn response_state(&self) -> PartitionResponseState {
-        PartitionResponseState {
-            error: self.error,
-            high_watermark: self.high_watermark,
-            last_stable_offset: self.last_stable_offset,
-            log_start_offset: self.log_start_offset,
-            has_records: self.records.len() > 0,
-            is_redirected: self.is_redirected(),
-        }
+    /// Whether the partition has records from the fetch offset on.
+    #[inline]
+    fn has_unread(&self, requested: &FetchPartition, is_read_committed: bool) -> bool {
+        requested.fetch_offset < self.offsets.readable_end(is_read_committed)
+    }
+
+    fn watched(&self) -> Option<Watched> {
+        self.id.map(Watched::Local).or(self.remote.map(|remote| Watched::Remote(remote.key)))
+    }
+
+    /// Removes the watch. Returns whether there was one.
+    #[inline]
+    fn unwatch(&mut self, watches: &mut Watches) -> bool {
+        let Some(watch) = self.watch.take() else { return false };
+        watches.remove(watch);
+        true
+    }
+
+    /// Discards the offsets and records, and reports `error` instead.
+    fn fail(&mut self, error: ErrorCode) {
+        assert!(self.watch.is_none(), "only reading fails a resolved partition");
+        *self = Self { leader: self.leader, ..Self::with_error(error) };
     }
 }
 
@@ -197,8 +219,20 @@ pub(crate) fn handle(
 
     let uses_topic_ids = to.version >= FIRST_WITH_TOPIC_IDS;
     let mut partitions = requested_partitions(&request, requested, uses_topic_ids);
-    let principal = &request_cx.session().principal;
-    let session = SessionRequest { id: request.session_id, epoch: request.session_epoch, uses_topic_ids, principal };
+    let is_read_committed = request.isolation_level == READ_COMMITTED;
+    let metadata_offset = cx.metadata.image().offset().0;
+
+    // A notification may still be on its way. It would end a long poll, but any other fetch would miss acknowledged records.
+    let is_long_poll = request.max_wait_ms > 0 && request.min_bytes > 0;
+    let asks_owners = !is_long_poll && cx.topology.shard_count > 1;
+    let session = SessionRequest {
+        id: request.session_id,
+        epoch: request.session_epoch,
+        uses_topic_ids,
+        principal: &request_cx.session().principal,
+        fetch: request_cx.request.id,
+        view: if asks_owners { None } else { Some(View { metadata_offset, is_read_committed }) },
+    };
     let forgotten = forgotten_partitions(request.forgotten_topics_data, uses_topic_ids);
     let context = match services.sessions.begin(now_ms(cx), session, &mut partitions, forgotten) {
         Ok(context) => context,
@@ -209,25 +243,38 @@ pub(crate) fn handle(
     let quota_bytes_max = cx.quotas.fetch_bytes_max(to.client).unwrap_or(usize::MAX);
     let max_bytes = usize::try_from(request.max_bytes).unwrap_or(0).min(cx.config.fetch.bytes_max).min(quota_bytes_max);
     let selects_by_rack = cx.config.replication.is_rack_aware_selector && !request.rack_id.is_empty();
-    let pending = DelayedFetch {
+    let mut fetch = DelayedFetch {
         id: request_cx.request.id,
         to,
         reader: Reader::new(cx, request_cx.session()),
         context,
-        state: SmallVec::new(),
+        state: SmallVec::with_capacity(partitions.len()),
         partitions,
         min_bytes: u64::try_from(request.min_bytes).unwrap_or(0).min(max_bytes as u64),
         max_bytes,
-        is_read_committed: request.isolation_level == READ_COMMITTED,
+        is_read_committed,
         rack: if selects_by_rack { Some(request.rack_id.into()) } else { None },
         available: 0,
         stage: FetchStage::Waiting,
+        metadata_offset,
+        asks_owners,
+        needs_scatter: false,
         outbound: Vec::new(),
         gathered_bytes: 0,
         inbound: None,
     };
-    let deadline = deadline(cx.now.monotonic, request.max_wait_ms.into());
-    Ok(pending.begin(cx, request.max_wait_ms <= 0, Some(deadline)))
+    fetch.resolve_new(services, cx);
+
+    let wait = Wait::new(fetch.weight());
+    if !is_long_poll || !fetch.must_wait() {
+        fetch.stage = FetchStage::Ready { is_fresh: true };
+        return Ok(wait.delay(fetch));
+    }
+
+    for index in 0..fetch.state.len() {
+        fetch.watch(&mut services.sessions.watches, index);
+    }
+    Ok(wait.deadline(Some(deadline(cx.now.monotonic, request.max_wait_ms.into()))).delay(fetch))
 }
 
 /// Checks the number of entries and the length of the topic names. Returns the number of requested partitions.
@@ -317,7 +364,12 @@ fn refuse_follower(cx: &Context<'_>, request_cx: &RequestContext<'_>, request: &
 }
 
 /// Locates a partition and validates the requested epochs and offset.
-fn resolve(cx: &Context<'_>, version: i16, rack: Option<&str>, requested: &FetchPartition) -> PartitionState {
+fn resolve(
+    cx: &Context<'_>,
+    subscriptions: &Subscriptions,
+    fetch: &DelayedFetch,
+    requested: &FetchPartition,
+) -> PartitionState {
     let image = cx.metadata.image();
     let topic = match find_topic(image, &requested.topic) {
         Ok(topic) => topic,
@@ -329,15 +381,27 @@ fn resolve(cx: &Context<'_>, version: i16, rack: Option<&str>, requested: &Fetch
 
     let leader = Some(leader_hint(assignment));
     let not_leader = || PartitionState { leader, ..PartitionState::with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER) };
-    let location = if version >= FIRST_FROM_FOLLOWERS {
+    let location = if fetch.to.version >= FIRST_FROM_FOLLOWERS {
         locate_replica(cx, topic, assignment)
     } else {
         locate_partition(cx, topic, assignment)
     };
     let id = match location {
         Location::Local(id) => id,
+        // The partition has moved, or was recreated, since the origin located it.
+        Location::Remote(_) if fetch.inbound.is_some() => {
+            return PartitionState::with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
         Location::Remote(shard) => {
-            return PartitionState { remote_shard: Some(shard), ..PartitionState::with_error(ErrorCode::NONE) };
+            let key = (topic.id(), requested.partition);
+            let (stage, offsets) = match subscriptions.offsets(shard, key) {
+                Some(offsets) if !fetch.needs_owner(cx, assignment, requested, offsets) => {
+                    (RemoteStage::Counted, offsets)
+                }
+                Some(_) | None => (RemoteStage::Unknown, VisibleOffsets::NONE),
+            };
+            let remote = Some(Remote { shard, key, stage });
+            return PartitionState { remote, offsets, ..PartitionState::with_error(ErrorCode::NONE) };
         }
         Location::NotLeader => {
             let error = not_leader_error(cx, topic, assignment, -1);
@@ -364,7 +428,7 @@ fn resolve(cx: &Context<'_>, version: i16, rack: Option<&str>, requested: &Fetch
         Err(error) => return PartitionState::with_error(error),
     };
 
-    let preferred_replica = match rack {
+    let preferred_replica = match fetch.rack.as_deref() {
         Some(rack) if diverging.is_none() => {
             replica.preferred_read_replica(image, BrokerId(cx.config.node_id), rack, requested.fetch_offset)
         }
@@ -373,16 +437,10 @@ fn resolve(cx: &Context<'_>, version: i16, rack: Option<&str>, requested: &Fetch
     PartitionState {
         // Nothing is read for a client that must truncate or go elsewhere.
         id: (diverging.is_none() && preferred_replica.is_none()).then_some(id),
-        remote_shard: None,
-        error: ErrorCode::NONE,
-        available_bytes: 0,
-        high_watermark,
-        last_stable_offset: replica.last_stable_offset(),
-        log_start_offset: log_start,
+        offsets: VisibleOffsets { log_start, last_stable: replica.last_stable_offset(), high_watermark },
         diverging,
-        leader: None,
         preferred_replica,
-        records: Fetched::empty(),
+        ..PartitionState::with_error(ErrorCode::NONE)
     }
 }
 
@@ -419,55 +477,111 @@ impl DelayedFetch {
         replica.available_bytes(requested.fetch_offset, replica.readable_end(self.is_read_committed)).min(limit)
     }
 
-    /// Starts the long poll, or marks the fetch ready if it need not wait.
-    fn begin(mut self, cx: &Context<'_>, is_ready: bool, deadline: Option<Instant>) -> HandlerResult {
-        self.resolve_all(cx);
-        self.plan_subrequests();
-
-        let any_known = self.state.iter().any(|state| !state.is_unknown());
-        let ends_long_poll =
-            |state: &PartitionState| (!state.error.is_none() && !state.is_unknown()) || state.is_redirected();
-        let is_ready =
-            is_ready || self.available >= self.min_bytes || !any_known || self.state.iter().any(ends_long_poll);
-        let wait = Wait::new(self.weight());
-        if is_ready {
-            self.stage = FetchStage::Ready { is_fresh: true };
-            return wait.delay(self);
+    /// Returns whether the owner of a remote partition could respond with anything but its known `offsets`.
+    fn needs_owner(
+        &self,
+        cx: &Context<'_>,
+        assignment: &PartitionAssignment,
+        requested: &FetchPartition,
+        offsets: VisibleOffsets,
+    ) -> bool {
+        let caught_up = offsets.readable_end(self.is_read_committed)..=offsets.high_watermark;
+        let has_valid_epochs = requested.last_fetched_epoch <= UNKNOWN_EPOCH
+            && (requested.current_leader_epoch <= UNKNOWN_EPOCH
+                || requested.current_leader_epoch == assignment.leader_epoch);
+        if self.asks_owners || !has_valid_epochs || !caught_up.contains(&requested.fetch_offset) {
+            return true;
         }
 
-        let watched = self.state.iter().enumerate().filter_map(|(index, state)| Some((state.id?, index)));
-        wait.deadline(deadline).partitions(watched.collect()).delay(self)
+        // Only the owner knows whether a follower in the client's rack can take over.
+        let Some(rack) = self.rack.as_deref() else { return false };
+        let brokers = cx.metadata.image().brokers();
+        let is_in_rack = |id: &BrokerId| brokers.get(id).is_some_and(|broker| broker.rack.as_deref() == Some(rack));
+        !is_in_rack(&BrokerId(cx.config.node_id)) && assignment.isr.iter().any(is_in_rack)
     }
 
-    /// Authorizes and resolves every partition from the current state, and counts the available bytes again.
-    fn resolve_all(&mut self, cx: &Context<'_>) {
-        let before = core::mem::replace(&mut self.state, SmallVec::with_capacity(self.partitions.len()));
-        let is_first = before.is_empty();
-        let mut before = before.into_iter();
-        self.available = self.available_remotely();
+    /// Returns whether a long poll that has just begun has no reason to respond yet.
+    fn must_wait(&self) -> bool {
+        let ends_long_poll = |state: &PartitionState| state.is_failed_or_redirected() && !state.is_unknown();
+        self.available < self.min_bytes
+            && (self.idle_count() > 0 || self.state.iter().any(|state| !state.is_unknown()))
+            && !self.state.iter().any(ends_long_poll)
+    }
 
-        for requested in &self.partitions {
-            // The owner of a remote partition resolves it.
-            if let Some(known) = before.next()
-                && known.remote_shard.is_some()
-            {
-                self.state.push(known);
-                continue;
-            }
+    /// Authorizes and resolves the entry `index`, and adds its bytes to the available ones.
+    #[inline]
+    fn examine(&mut self, services: &mut Services, cx: &Context<'_>, index: usize) -> PartitionState {
+        services.count_examined_partition();
+        let requested = &self.partitions[index];
+        let access = self.reader.as_ref().map_or(Ok(()), |reader| reader.authorize(cx, &requested.topic));
+        let mut state = match access {
+            Ok(()) => resolve(cx, &services.subscriptions, self, requested),
+            Err(error) => PartitionState::with_error(error),
+        };
 
-            let access = self.reader.as_ref().map_or(Ok(()), |reader| reader.authorize(cx, &requested.topic));
-            let mut state = match access {
-                Ok(()) => resolve(cx, self.to.version, self.rack.as_deref(), requested),
-                Err(error) => PartitionState::with_error(error),
-            };
-            if state.remote_shard.is_some() && (self.inbound.is_some() || !is_first) {
-                // The topic was recreated on another shard. Make the client refresh its metadata.
-                state = PartitionState::with_error(ErrorCode::NOT_LEADER_OR_FOLLOWER);
-            }
+        state.available_bytes = self.count(cx, &state, requested);
+        self.available += state.available_bytes;
+        self.needs_scatter |= state.remote_stage() == Some(RemoteStage::Unknown);
+        state
+    }
 
-            state.available_bytes = self.count(cx, &state, requested);
-            self.available += state.available_bytes;
+    /// Resolves the partitions that have no state yet.
+    fn resolve_new(&mut self, services: &mut Services, cx: &Context<'_>) {
+        for index in self.state.len()..self.partitions.len() {
+            let state = self.examine(services, cx, index);
             self.state.push(state);
+        }
+    }
+
+    fn resolve_again(&mut self, services: &mut Services, cx: &Context<'_>, index: usize) {
+        assert!(self.state[index].watch.is_none(), "the partition may be elsewhere now");
+        self.available -= self.state[index].available_bytes;
+        self.state[index] = self.examine(services, cx, index);
+    }
+
+    /// Ends the watches before reading, and resolves the partitions again that will be read or may have changed.
+    fn refresh(&mut self, services: &mut Services, cx: &Context<'_>) {
+        let has_same_metadata = self.metadata_offset == cx.metadata.image().offset().0;
+        for index in 0..self.state.len() {
+            let state = &mut self.state[index];
+            let was_watched = state.unwatch(&mut services.sessions.watches);
+            let is_current = was_watched && has_same_metadata && !state.is_stale;
+            if !state.is_left_to_owner()
+                && (!is_current || state.has_unread(&self.partitions[index], self.is_read_committed))
+            {
+                self.resolve_again(services, cx, index);
+            }
+        }
+    }
+
+    fn watch(&mut self, watches: &mut Watches, index: usize) {
+        let Some(partition) = self.state[index].watched() else { return };
+
+        // A request that repeats a partition must not multiply the cost of its appends.
+        let is_repeated = matches!(watches.of(partition).next(), Some(Watcher::Fetch { id, .. }) if id == self.id);
+        if !is_repeated {
+            let watcher = Watcher::Fetch { id: self.id, entry: index as u32 };
+            self.state[index].watch = Some(watches.insert(partition, watcher));
+        }
+    }
+
+    /// Decides how a long poll continues after the entry `index` has changed. Only the first of several changes has to ask
+    /// for a scatter.
+    fn after_change(&mut self, index: usize, change: Change, was_scatter_pending: bool) -> Status {
+        if change == Change::Role || self.available >= self.min_bytes || self.state[index].is_failed_or_redirected() {
+            self.set_ready()
+        } else if self.needs_scatter && !was_scatter_pending {
+            Status::Poll(None)
+        } else {
+            Status::Pending
+        }
+    }
+
+    /// Returns the number of the session's partitions that were idle when the fetch began.
+    fn idle_count(&self) -> usize {
+        match self.context {
+            FetchContext::Incremental { idle_count, .. } => idle_count,
+            FetchContext::Sessionless | FetchContext::Full { .. } => 0,
         }
     }
 
@@ -480,10 +594,12 @@ impl DelayedFetch {
 
     /// Returns the approximate memory of the waiting fetch and of its sub-fetches, in bytes.
     fn weight(&self) -> usize {
-        let copies = if self.outbound.is_empty() { 1 } else { 2 };
+        let copies = if self.needs_scatter { 2 } else { 1 };
         let entry = copies * (size_of::<FetchPartition>() + size_of::<PartitionState>()) + WATCH_BYTES;
         let entries: usize = self.partitions.iter().map(|requested| entry + requested.topic.memory()).sum();
-        entries + self.rack.as_deref().map_or(0, str::len)
+
+        // Idle partitions join the fetch when they change.
+        entries + self.idle_count() * entry + self.rack.as_deref().map_or(0, str::len)
     }
 
     /// Ends the long poll, unless reading has already started.
@@ -497,7 +613,7 @@ impl DelayedFetch {
     }
 
     fn has_read_all(&self) -> bool {
-        matches!(self.stage, FetchStage::Reading { outstanding: 0, .. })
+        matches!(self.stage, FetchStage::Reading { outstanding: 0, .. }) && self.outbound.is_empty()
     }
 
     /// Returns how much one shard may read, given `bytes_max` as the fair part of the memory for all of them.
@@ -507,7 +623,8 @@ impl DelayedFetch {
     #[inline]
     fn read_limit(&self, bytes_max: usize, budget: ReadBudget) -> usize {
         let total = self.max_bytes.min(bytes_max);
-        let even = if self.outbound.is_empty() { total } else { self.per_shard_bytes(total) };
+        let is_local = !self.needs_scatter && self.outbound.is_empty() && self.gathered_bytes == 0;
+        let even = if is_local { total } else { self.per_shard_bytes(total) };
         let needed = 2 * self.min_bytes as usize;
         if needed <= even { even } else { needed.min(self.max_bytes).min(budget.free_bytes()).max(even) }
     }
@@ -519,6 +636,9 @@ impl DelayedFetch {
         let mut has_others = false;
         for (requested, state) in self.partitions.iter().zip(&self.state).skip(first) {
             let Some(id) = state.id else { continue };
+            if !state.has_unread(requested, self.is_read_committed) {
+                continue;
+            }
             if cx.partitions.replica(id).is_read_from_journal(requested.fetch_offset) {
                 reads += 1;
             } else {
@@ -530,14 +650,12 @@ impl DelayedFetch {
 
     /// Reads in-memory records and starts disk reads for the rest. Returns the ID, entry index and reserved memory of each
     /// disk read.
-    fn read(&mut self, cx: &mut Context<'_>, bytes_max: usize, budget: ReadBudget) -> Vec<(ReadId, usize, usize)> {
-        if self.stage != (FetchStage::Ready { is_fresh: true }) {
-            self.resolve_all(cx);
-        }
-
-        let mut remaining = self.read_limit(bytes_max, budget);
-        // Read at least one batch. A zero budget means other shards have already returned records.
-        let mut min_one_batch = bytes_max > 0;
+    fn read(
+        &mut self,
+        cx: &mut Context<'_>,
+        mut remaining: usize,
+        mut min_one_batch: bool,
+    ) -> Vec<(ReadId, usize, usize)> {
         let mut reads = Vec::new();
         let zero_copy = !cx.config.listeners.protocol(self.to.listener).is_tls();
         let mut pool = None;
@@ -546,7 +664,7 @@ impl DelayedFetch {
             let Some(id) = state.id else { continue };
             let limit = usize::try_from(requested.max_bytes).unwrap_or(0).min(remaining);
             let from = requested.fetch_offset;
-            let end = if self.is_read_committed { state.last_stable_offset } else { state.high_watermark };
+            let end = state.offsets.readable_end(self.is_read_committed);
             if from >= end || (limit == 0 && !min_one_batch) {
                 continue;
             }
@@ -596,8 +714,6 @@ impl DelayedFetch {
                 Read::Failed(error) => state.fail(error),
             }
         }
-
-        self.stage = FetchStage::Reading { outstanding: reads.len() + self.pending_sub_fetches(), held_bytes: 0 };
         reads
     }
 
@@ -612,13 +728,38 @@ impl DelayedFetch {
         self.to.respond_throttled(&FetchResponse { session_id, throttle_time_ms, ..Default::default() }, throttle_ms)
     }
 
+    /// Describes the result of the entry `index` for the fetch session.
+    #[inline]
+    fn response_state(&self, services: &Services, cx: &Context<'_>, index: usize) -> PartitionResponseState {
+        let state = &self.state[index];
+
+        // A change since reading started has found no watch, so the offsets are compared.
+        let current_offsets = || match state.remote {
+            Some(remote) => services.subscriptions.offsets(remote.shard, remote.key),
+            None => VisibleOffsets::of(&cx.partitions, state.id?),
+        };
+        let is_idle = matches!(self.context, FetchContext::Incremental { .. })
+            && !state.has_unread(&self.partitions[index], self.is_read_committed)
+            && !state.is_failed_or_redirected()
+            && current_offsets() == Some(state.offsets);
+        PartitionResponseState {
+            error: state.error,
+            offsets: state.offsets,
+            has_records: state.records.len() > 0,
+            is_redirected: state.is_redirected(),
+            idle: if is_idle { state.watched() } else { None },
+        }
+    }
+
     /// Updates the fetch session and responds with the records read.
     fn respond(mut self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
-        self.enforce_max_bytes();
+        if cx.topology.shard_count > 1 {
+            self.enforce_max_bytes();
+        }
 
         // An incremental response omits the partitions that have not changed.
         let response_state: SmallVec<[PartitionResponseState; 1]> =
-            self.state.iter().map(PartitionState::response_state).collect();
+            (0..self.state.len()).map(|index| self.response_state(services, cx, index)).collect();
         let mut send: SmallVec<[bool; 8]> = smallvec![true; response_state.len()];
         let session_id =
             match services.sessions.finish(now_ms(cx), &self.context, &self.partitions, &response_state, &mut send) {
@@ -677,9 +818,9 @@ impl DelayedFetch {
         PartitionData {
             partition_index: requested.partition,
             error_code: self.error_for_client(state.error),
-            high_watermark: state.high_watermark.0,
-            last_stable_offset: state.last_stable_offset.0,
-            log_start_offset: state.log_start_offset.0,
+            high_watermark: state.offsets.high_watermark.0,
+            last_stable_offset: state.offsets.last_stable.0,
+            log_start_offset: state.offsets.log_start.0,
             diverging_epoch,
             current_leader,
             preferred_read_replica: state.preferred_replica.map_or(-1, |replica| replica.0),
@@ -741,8 +882,8 @@ fn group_by_topic<'a>(
 
 impl DelayedOperation for DelayedFetch {
     fn on_complete(mut self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
-        if let Some(inbound) = self.inbound.take() {
-            return self.sub_response(inbound);
+        if self.inbound.is_some() {
+            return self.sub_response(services, cx, RemoteStage::Read);
         }
         self.enforce_revocations(cx);
 
@@ -757,7 +898,10 @@ impl DelayedOperation for DelayedFetch {
         result
     }
 
-    fn on_cancel(self, env: &mut Env<'_>) {
+    fn on_cancel(mut self, env: &mut Env<'_>) {
+        for state in &mut self.state {
+            state.unwatch(&mut env.services.sessions.watches);
+        }
         for owner in self.pending_shards() {
             env.send_request(owner, ShardRequest::Cancel(self.id));
         }
@@ -766,8 +910,9 @@ impl DelayedOperation for DelayedFetch {
     fn poll_read(&mut self, env: &mut Env<'_>, budget: ReadBudget) -> ReadStatus {
         match self.stage {
             FetchStage::Waiting => {
-                self.scatter(env, budget.fair_bytes(), budget);
-                self.report_available(env);
+                if self.needs_scatter {
+                    self.scatter(env, self.read_limit(budget.fair_bytes(), budget));
+                }
                 return ReadStatus::Idle;
             }
             FetchStage::Ready { .. } => {}
@@ -781,18 +926,27 @@ impl DelayedOperation for DelayedFetch {
             // A splicing connection polls again when it has drained.
             return if budget.is_splicing { ReadStatus::Idle } else { ReadStatus::NeedsMemory };
         };
-        let reads = self.read(&mut env.cx, bytes_max, budget);
+        if self.stage != (FetchStage::Ready { is_fresh: true }) {
+            self.refresh(env.services, &env.cx);
+        }
+
+        // Read at least one batch, unless the grant is zero, which means that other shards have already returned records.
+        let shard_bytes = self.read_limit(bytes_max, budget);
+        let reads = self.read(&mut env.cx, shard_bytes, bytes_max > 0);
+        self.stage = FetchStage::Reading { outstanding: reads.len(), held_bytes: 0, shard_bytes };
+        if self.needs_scatter {
+            self.scatter(env, shard_bytes);
+        }
         if self.has_read_all() {
             return ReadStatus::Complete;
         }
 
-        self.scatter(env, bytes_max.max(limits::SMALL_READ_BYTES), budget);
         self.release_blocked_owners(env);
         if self.inbound.is_some() {
             // Disables the origin's timeout, which is meant for owners that wait for memory.
             env.send_response(self.id, ShardResponse::Reading);
         }
-        let awaits_shards = self.pending_shards().next().is_some();
+        let awaits_shards = !self.outbound.is_empty();
         let deadline = awaits_shards.then_some(env.cx.now.monotonic.saturating_add(limits::SUBREQUEST_TIMEOUT));
         ReadStatus::Started { reads, deadline }
     }
@@ -805,16 +959,48 @@ impl DelayedOperation for DelayedFetch {
     }
 }
 
-impl TryComplete<NewRecords> for DelayedFetch {
-    fn try_complete(&mut self, env: &mut Env<'_>, NewRecords(index): NewRecords) -> Status {
-        let available_bytes = self.count(&env.cx, &self.state[index], &self.partitions[index]);
-        self.available = self.available - self.state[index].available_bytes + available_bytes;
-        self.state[index].available_bytes = available_bytes;
-        if self.available >= self.min_bytes {
-            return self.set_ready();
+impl TryComplete<PartitionChanged> for DelayedFetch {
+    fn try_complete(&mut self, env: &mut Env<'_>, PartitionChanged(index, change): PartitionChanged) -> Status {
+        // Messages arrive in order, so the response to a sub-fetch in flight is later than this notification.
+        if self.state[index].is_left_to_owner() {
+            return Status::Pending;
         }
-        self.report_available(env);
-        Status::Pending
+        self.state[index].is_stale = true;
+        if self.stage != FetchStage::Waiting {
+            return Status::Pending;
+        }
+
+        let was_scatter_pending = self.needs_scatter;
+        if change == Change::Offsets && self.state[index].id.is_some() {
+            let available_bytes = self.count(&env.cx, &self.state[index], &self.partitions[index]);
+            self.available = self.available - self.state[index].available_bytes + available_bytes;
+            self.state[index].available_bytes = available_bytes;
+        } else if change == Change::Offsets {
+            self.state[index].unwatch(&mut env.services.sessions.watches);
+            self.resolve_again(env.services, &env.cx, index);
+            self.watch(&mut env.services.sessions.watches, index);
+        }
+        self.after_change(index, change, was_scatter_pending)
+    }
+}
+
+impl TryComplete<PartitionActivated> for DelayedFetch {
+    fn try_complete(&mut self, env: &mut Env<'_>, PartitionActivated(requested, change): PartitionActivated) -> Status {
+        if matches!(self.stage, FetchStage::Reading { .. }) {
+            // The partition stays active for the session's next fetch.
+            return Status::Pending;
+        }
+
+        let was_scatter_pending = self.needs_scatter;
+        let index = self.partitions.len();
+        self.partitions.push(requested);
+        self.resolve_new(env.services, &env.cx);
+        if self.stage != FetchStage::Waiting {
+            return Status::Pending;
+        }
+
+        self.watch(&mut env.services.sessions.watches, index);
+        self.after_change(index, change, was_scatter_pending)
     }
 }
 
@@ -826,7 +1012,7 @@ impl TryComplete<Interrupted> for DelayedFetch {
 
 impl TryComplete<ReadDone> for DelayedFetch {
     fn try_complete(&mut self, env: &mut Env<'_>, ReadDone { index, result }: ReadDone) -> Status {
-        let FetchStage::Reading { outstanding, held_bytes } = &mut self.stage else {
+        let FetchStage::Reading { outstanding, held_bytes, .. } = &mut self.stage else {
             panic!("fetch has not started reading")
         };
         *outstanding -= 1;

@@ -183,6 +183,40 @@ fn find_topic<'i>(image: &'i MetadataImage, version: i16, topic: &TopicProduceDa
     if version >= FIRST_WITH_TOPIC_IDS { image.topic_by_id(topic.topic_id) } else { image.topic_by_name(topic.name) }
 }
 
+/// Returns the version and body of a valid Produce request.
+fn decode_frame(frame: &[u8]) -> Option<(i16, ProduceRequest<'_>)> {
+    let mut body = Decoder::for_request(frame);
+    let header = RequestHeader::decode(&mut body).ok()?;
+    let version = header.request_api_version;
+    if header.api() != Some(ApiKey::Produce) || !ApiKey::Produce.serves(version) {
+        return None;
+    }
+    Some((version, ProduceRequest::decode(&mut body, version).ok()?))
+}
+
+/// Returns the other shards to which a Produce request may be forwarded, in ascending order.
+#[cold]
+pub(crate) fn remote_owners(cx: &Context<'_>, frame: &[u8]) -> Vec<ShardId> {
+    // A request with invalid text may yet be repaired, and one for an unknown partition goes to all shards.
+    let Some((version, request)) = decode_frame(frame) else { return refusal::other_shards(cx) };
+    let mut owners = Vec::new();
+    for topic in request.topic_data {
+        let Some(known) = find_topic(cx.metadata.image(), version, &topic) else { return refusal::other_shards(cx) };
+        for partition in topic.partition_data {
+            let Some(assignment) = known.partition(PartitionIndex(partition.index)) else {
+                return refusal::other_shards(cx);
+            };
+            let owner = cx.owner(known, assignment);
+            if owner != cx.topology.shard_id
+                && let Err(position) = owners.binary_search(&owner)
+            {
+                owners.insert(position, owner);
+            }
+        }
+    }
+    owners
+}
+
 /// Returns whether `frame` is a Produce request with a partition that satisfies `predicate`, which also gets its `acks`.
 #[cold]
 pub(crate) fn any_partition(
@@ -190,14 +224,7 @@ pub(crate) fn any_partition(
     frame: &[u8],
     predicate: impl Fn((TopicId, PartitionIndex), i16) -> bool,
 ) -> bool {
-    let mut body = Decoder::for_request(frame);
-    let Ok(header) = RequestHeader::decode(&mut body) else { return false };
-    let version = header.request_api_version;
-    if header.api() != Some(ApiKey::Produce) || !ApiKey::Produce.serves(version) {
-        return false;
-    }
-    let Ok(request) = ProduceRequest::decode(&mut body, version) else { return false };
-
+    let Some((version, request)) = decode_frame(frame) else { return false };
     request.topic_data.iter().any(|topic| {
         let Some(known) = find_topic(cx.metadata.image(), version, &topic) else { return false };
         topic.partition_data.iter().any(|it| predicate((known.id(), PartitionIndex(it.index)), request.acks))

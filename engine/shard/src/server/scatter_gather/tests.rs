@@ -26,7 +26,7 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch;
 
 use crate::server::testing::pressure::small_tail_cache;
-use crate::server::testing::{SMALL_SEGMENTS, TestBroker, batch, decode, filler, on_shard};
+use crate::server::testing::{SMALL_SEGMENTS, TestBroker, batch, decode, filler, heavy_batch, on_shard};
 
 const PRODUCE: i16 = 9;
 const FETCH: i16 = 12;
@@ -50,9 +50,12 @@ fn owned(topic: TopicId, shards: u32, shard: u16) -> Vec<i32> {
 }
 
 fn produce(host: &mut TestBroker, id: ConnectionId, acks: i16, partitions: &[i32], value: &str) -> i32 {
-    let records = batch(&[value]);
+    produce_batch(host, id, acks, partitions, &batch(&[value]))
+}
+
+fn produce_batch(host: &mut TestBroker, id: ConnectionId, acks: i16, partitions: &[i32], records: &[u8]) -> i32 {
     let partitions: Vec<_> =
-        partitions.iter().map(|index| PartitionProduceData { index: *index, records: Some(&records) }).collect();
+        partitions.iter().map(|index| PartitionProduceData { index: *index, records: Some(records) }).collect();
     let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];
     let request = ProduceRequest { acks, timeout_ms: 30_000, topic_data: (&topics).into(), ..Default::default() };
     host.send(id, PRODUCE, &request)
@@ -116,6 +119,7 @@ fn assert_quiescent(host: &mut TestBroker, shards: u16) {
     for shard in 0..shards {
         let (_, delayed, queued, read_bytes) = host.server_of(shard).size();
         assert_eq!((delayed, queued, read_bytes), (0, 0, 0), "shard {shard} holds request state");
+        assert!(host.shard_mut(shard).services().sessions.watches.is_empty());
     }
     assert!(host.paused.is_empty());
 }
@@ -383,8 +387,19 @@ fn disconnect_cancels_sub_fetches() {
     let (mut host, id, _) = setup(2);
     let offsets: Vec<_> = ALL.iter().map(|index| (*index, 0)).collect();
     fetch(&mut host, id, &offsets, &LONG_POLL);
-    assert_eq!(host.server_of(1).size().1, 1, "the other shard waits too");
     host.disconnect(id);
+    assert_quiescent(&mut host, 2);
+
+    for _ in 0..2 {
+        host.produce("t", 4, &batch(&[&filler()]));
+    }
+    host.restart();
+    let id = host.open(on_shard(0, 1));
+    fetch(&mut host, id, &offsets, &LONG_POLL);
+    assert_eq!(host.server_of(1).size().1, 1, "the other shard waits for its disk");
+    host.disconnect(id);
+    assert_eq!(host.server_of(1).size().1, 0);
+    host.commit();
     assert_quiescent(&mut host, 2);
 }
 
@@ -502,6 +517,80 @@ fn forwarded_bytes_are_bounded() {
     host.commit();
     assert!(host.paused.is_empty());
     assert_quiescent(&mut host, 2);
+}
+
+/// Pipelines requests on a new connection of shard 0 until its input is paused.
+fn produce_until_paused(host: &mut TestBroker, number: u64, partitions: &[i32], value_bytes: usize) {
+    let id = host.open(on_shard(0, number));
+    while !host.paused.contains(&id) {
+        produce(host, id, 0, partitions, &"x".repeat(value_bytes));
+    }
+}
+
+fn with_least_memory(shards: u32) -> (TestBroker, TopicId) {
+    let mut host = TestBroker::with_shards(shards, |config| config.set("corelog.memory.bytes", "67108864").unwrap());
+    let topic = host.create_topic("t", 4, &[]);
+    (host, topic)
+}
+
+#[test]
+fn stalled_owner_leaves_credit_for_the_others() {
+    // The larger frames exceed the whole budget.
+    for value_bytes in [15_000, 150_000] {
+        let (mut host, topic) = with_least_memory(4);
+        host.stalled.insert(ShardId(3));
+        for number in 10..20 {
+            produce_until_paused(&mut host, number, &ALL, value_bytes);
+            host.commit();
+        }
+        assert!(host.server().forwarded.bytes() < (256 << 10) + 5 * value_bytes);
+
+        let id = host.open(on_shard(0, 1));
+        for shard in 0..3 {
+            produce(&mut host, id, -1, &owned(topic, 4, shard), "x");
+            host.commit();
+            assert_eq!(produced(&mut host, id)[0].1, ErrorCode::NONE);
+        }
+
+        host.stalled.clear();
+        host.deliver();
+        host.commit();
+        assert_quiescent(&mut host, 4);
+    }
+}
+
+#[test]
+fn connection_with_heavy_batches_leaves_credit_for_the_others() {
+    let (mut host, topic) = with_least_memory(2);
+    let remote = owned(topic, 2, 1);
+
+    // The owner holds all requests of this connection while the first waits for the worker thread.
+    let greedy = host.open(on_shard(0, 2));
+    let heavy = heavy_batch(host.now.wall_ms, ["a", "b", "c"]);
+    produce_batch(&mut host, greedy, 0, &remote, &heavy);
+    while !host.paused.contains(&greedy) {
+        produce(&mut host, greedy, 0, &remote, &"x".repeat(15_000));
+    }
+
+    let id = host.open(on_shard(0, 1));
+    produce(&mut host, id, -1, &remote, "x");
+    while host.step() {}
+    assert_eq!(produced(&mut host, id)[0], (remote[0], ErrorCode::NONE, 0));
+
+    host.finish_jobs();
+    assert_quiescent(&mut host, 2);
+}
+
+#[test]
+fn origin_without_log_capacity_still_forwards() {
+    let (mut host, id, topic) = setup_on(TestBroker::with_shards(2, small_tail_cache));
+    host.fill_tail_cache(0, 0);
+    let blocked = host.open(on_shard(0, 2));
+    produce(&mut host, blocked, -1, &owned(topic, 2, 0), "x");
+    produce(&mut host, id, -1, &owned(topic, 2, 1), "x");
+    host.commit();
+    assert!(!host.has_reply(blocked));
+    assert_eq!(produced(&mut host, id)[0].1, ErrorCode::NONE);
 }
 
 #[test]

@@ -70,8 +70,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "session-keeps-old-offset",
         breaks: "a fetch session ignores fetch offset updates",
         file: SESSIONS,
-        original: "Some(position) => {",
-        mutated: "Some(_) if MUTANT => {} Some(position) => {",
+        original: "Some(position) => self.activate(",
+        mutated: "Some(_) if MUTANT => {} Some(position) => self.activate(",
     },
     Mutant {
         name: "session-withholds-records",

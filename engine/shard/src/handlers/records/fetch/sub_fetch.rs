@@ -1,7 +1,8 @@
-//! Scatter-gather for a Fetch that spans shards: the origin shard sends one sub-fetch to each owner.
+//! Scatter-gather for a Fetch that spans shards.
 //!
-//! An owner waits until its partitions have enough data or the origin declares the fetch due, then reads and responds.
-//! Meanwhile it reports its available bytes, which the origin sums to evaluate `min_bytes`.
+//! The origin sends a sub-fetch only for partitions that may have records, which it knows from its
+//! [subscriptions](crate::fetch_watches). An owner never waits for records. It reads if the fetch is due or it has
+//! `min_bytes` by itself, and otherwise returns the available bytes, which the origin sums.
 //!
 //! Invariants:
 //! - A sub-fetch gets at most one response.
@@ -9,8 +10,10 @@
 //! - No owner waits for read memory while the origin holds records. Those count against the origin's read memory, so two
 //!   shards could otherwise wait for each other.
 
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
+use corelog_base::limits;
 use corelog_base::types::{RequestId, ShardId};
 use corelog_partition::Fetched;
 use corelog_wire::error_code::ErrorCode;
@@ -20,170 +23,176 @@ use super::sub_request::SubFetch;
 use super::{DelayedFetch, FetchStage, PartitionState};
 use crate::context::Context;
 use crate::fetch_session::{FetchContext, FetchPartitions};
+use crate::fetch_watches::{PartitionKey, VisibleOffsets};
 use crate::handlers::delayed::{
-    Expired, Gathered, OriginHasRecords, ReadBudget, RemoteBlocked, RemoteBytes, RemoteReading, Status, TryComplete,
+    Expired, Gathered, OriginHasRecords, RemoteBlocked, RemoteReading, Status, TryComplete, Wait,
 };
 use crate::handlers::messages::{ShardRequest, ShardResponse};
-use crate::handlers::{Env, HandlerResult, SubResponse};
+use crate::handlers::{Env, HandlerResult, Services, SubResponse};
 
-/// The origin's state for one sub-fetch.
+/// The origin's state for a partition of another shard.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Remote {
+    pub(super) shard: ShardId,
+    pub(super) key: PartitionKey,
+    pub(super) stage: RemoteStage,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum RemoteStage {
+    /// The owner must be asked.
+    Unknown,
+    /// The partition is part of a sub-fetch in flight.
+    Requested,
+    /// The offsets and available bytes are known until the owner's next notification.
+    Counted,
+    /// The result is final.
+    Read,
+}
+
+/// The origin's state for a sub-fetch in flight.
 #[derive(Debug)]
 pub(super) struct OutboundSubFetch {
     shard: ShardId,
     stage: SubFetchStage,
-    /// Available bytes last reported by the owner.
-    available: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SubFetchStage {
-    NotSent,
-    /// The owner is in its long poll.
-    Waiting,
-    /// The owner was told to read and respond.
-    Due,
-    /// The owner is ready, but waits for read memory.
+    Sent,
+    /// The owner waits for read memory.
     Blocked,
     /// The owner is reading from disk, so the origin does not time it out.
     Reading,
-    /// The owner has responded or timed out.
-    Ended,
 }
-
-/// Unreported bytes of all owners together are at most `min_bytes` divided by this.
-const UNREPORTED_DIVISOR: u64 = 8;
 
 /// The owner's state for a sub-fetch.
 #[derive(Debug)]
 pub(super) struct InboundSubFetch {
     /// The index of each partition in the origin's fetch.
     entries: Vec<usize>,
-    /// See [`SubFetch::report_from`].
-    report_from: u64,
-    report_step: u64,
-    /// Available bytes last reported to the origin.
-    reported: u64,
     /// Whether the origin has been told that this sub-fetch waits for read memory.
     has_reported_blocked: bool,
     origin_has_records: bool,
 }
 
+/// An owner's result for one partition.
+#[derive(Debug)]
+pub(crate) struct SubFetched {
+    /// The index in the origin's fetch.
+    entry: usize,
+    stage: RemoteStage,
+    /// Set if the origin is now subscribed to the partition.
+    subscribed: Option<PartitionKey>,
+    state: PartitionState,
+}
+
 /// Starts a sub-fetch received from another shard.
-pub(crate) fn start(cx: &Context<'_>, id: RequestId, fetch: SubFetch) -> HandlerResult {
-    let (entries, partitions): (Vec<usize>, FetchPartitions) = fetch.partitions.into_iter().unzip();
-    let pending = DelayedFetch {
+pub(crate) fn start(services: &mut Services, cx: &Context<'_>, id: RequestId, request: SubFetch) -> HandlerResult {
+    let (entries, partitions): (Vec<usize>, FetchPartitions) = request.partitions.into_iter().unzip();
+    let mut fetch = DelayedFetch {
         id,
-        to: fetch.to,
+        to: request.to,
         reader: None,
         context: FetchContext::Sessionless,
         state: SmallVec::with_capacity(partitions.len()),
         partitions,
-        min_bytes: fetch.min_bytes,
-        max_bytes: fetch.max_bytes,
-        is_read_committed: fetch.is_read_committed,
-        rack: fetch.rack,
+        min_bytes: request.min_bytes,
+        max_bytes: request.max_bytes,
+        is_read_committed: request.is_read_committed,
+        rack: request.rack,
         available: 0,
-        stage: FetchStage::Waiting,
+        stage: FetchStage::Ready { is_fresh: true },
+        metadata_offset: cx.metadata.image().offset().0,
+        asks_owners: false,
+        needs_scatter: false,
         outbound: Vec::new(),
         gathered_bytes: 0,
-        inbound: Some(InboundSubFetch {
-            entries,
-            report_from: fetch.report_from,
-            report_step: fetch.report_step,
-            reported: 0,
-            has_reported_blocked: false,
-            origin_has_records: false,
-        }),
+        inbound: Some(Box::new(InboundSubFetch { entries, has_reported_blocked: false, origin_has_records: false })),
     };
-    pending.begin(cx, fetch.is_due, None)
+    fetch.resolve_new(services, cx);
+
+    let is_due = request.is_due
+        || fetch.available >= fetch.min_bytes
+        || fetch.state.iter().any(PartitionState::is_failed_or_redirected);
+    if !is_due {
+        fetch.sub_response(services, cx, RemoteStage::Counted)
+    } else if fetch.has_local_records() {
+        Wait::new(0).delay(fetch)
+    } else {
+        fetch.sub_response(services, cx, RemoteStage::Read)
+    }
+}
+
+impl PartitionState {
+    #[inline]
+    pub(super) fn remote_stage(&self) -> Option<RemoteStage> {
+        self.remote.map(|remote| remote.stage)
+    }
+
+    /// Whether the result comes, or has come, from another shard, so that the origin must not resolve it again.
+    #[inline]
+    pub(super) fn is_left_to_owner(&self) -> bool {
+        matches!(self.remote_stage(), Some(RemoteStage::Requested | RemoteStage::Read))
+    }
 }
 
 impl DelayedFetch {
-    /// Creates a sub-fetch for every other shard that owns a requested partition.
-    pub(super) fn plan_subrequests(&mut self) {
-        let mut shards: Vec<ShardId> = self.state.iter().filter_map(|state| state.remote_shard).collect();
-        shards.sort_unstable();
-        shards.dedup();
-        let remote = |shard| OutboundSubFetch { shard, stage: SubFetchStage::NotSent, available: 0 };
-        self.outbound = shards.into_iter().map(remote).collect();
+    fn has_local_records(&self) -> bool {
+        let mut entries = self.partitions.iter().zip(&self.state);
+        entries.any(|(requested, state)| state.id.is_some() && state.has_unread(requested, self.is_read_committed))
     }
 
-    /// Returns the bytes available on other shards.
-    pub(super) fn available_remotely(&self) -> u64 {
-        self.outbound.iter().map(|remote| remote.available).sum()
-    }
-
-    /// Divides a byte limit evenly among the participating shards.
+    /// Divides the unused part of a byte limit evenly among the shards that may still return records.
     pub(super) fn per_shard_bytes(&self, bytes: usize) -> usize {
-        let has_local = self.state.iter().any(|state| state.id.is_some());
-        bytes / (self.outbound.len() + usize::from(has_local)).max(1)
+        let mut shards: SmallVec<[ShardId; 32]> = self.pending_shards().collect();
+        for remote in self.state.iter().filter_map(|state| state.remote) {
+            if remote.stage == RemoteStage::Unknown && !shards.contains(&remote.shard) {
+                shards.push(remote.shard);
+            }
+        }
+        bytes.saturating_sub(self.record_bytes()) / (shards.len() + usize::from(self.has_local_records())).max(1)
     }
 
-    /// Sends unsent sub-fetches, limited by [`Self::read_limit`], and notifies waiting owners if the fetch is due.
-    pub(super) fn scatter(&mut self, env: &mut Env<'_>, bytes_max: usize, budget: ReadBudget) {
-        if self.outbound.is_empty() {
-            return;
+    /// Asks the owners of the unknown partitions for up to `max_bytes` each. One that has a sub-fetch in flight is asked
+    /// after its response.
+    pub(super) fn scatter(&mut self, env: &mut Env<'_>, max_bytes: usize) {
+        self.needs_scatter = false;
+        let mut unknown = SmallVec::<[(ShardId, usize); 8]>::new();
+        for (entry, state) in self.state.iter_mut().enumerate() {
+            if let Some(remote) = &mut state.remote
+                && remote.stage == RemoteStage::Unknown
+                && self.outbound.iter().all(|sent| sent.shard != remote.shard)
+            {
+                remote.stage = RemoteStage::Requested;
+                unknown.push((remote.shard, entry));
+            }
         }
 
-        let is_due = self.stage != FetchStage::Waiting;
-        let max_bytes = self.read_limit(bytes_max, budget);
-
-        // `min_bytes` can be reached only if at least one shard has its even share of it.
-        let report_from = self.min_bytes.div_ceil(self.outbound.len() as u64 + 1);
-        let report_step = (self.min_bytes / (UNREPORTED_DIVISOR * self.outbound.len().max(1) as u64)).max(1);
-
-        for remote in &mut self.outbound {
-            let request = match remote.stage {
-                SubFetchStage::NotSent => {
-                    let mut partitions = Vec::new();
-                    for (entry, (requested, state)) in self.partitions.iter().zip(&self.state).enumerate() {
-                        if state.remote_shard == Some(remote.shard) {
-                            partitions.push((entry, requested.clone()));
-                        }
-                    }
-                    let fetch = SubFetch {
-                        to: self.to,
-                        is_read_committed: self.is_read_committed,
-                        rack: self.rack.clone(),
-                        partitions,
-                        is_due,
-                        min_bytes: self.min_bytes,
-                        report_from,
-                        report_step,
-                        max_bytes,
-                    };
-                    ShardRequest::Fetch(self.id, fetch)
-                }
-                SubFetchStage::Waiting if is_due => ShardRequest::FetchDue(self.id),
-                SubFetchStage::Waiting
-                | SubFetchStage::Due
-                | SubFetchStage::Blocked
-                | SubFetchStage::Reading
-                | SubFetchStage::Ended => continue,
+        unknown.sort_unstable();
+        for entries in unknown.chunk_by(|a, b| a.0 == b.0) {
+            let (shard, _) = entries[0];
+            let request = SubFetch {
+                to: self.to,
+                is_read_committed: self.is_read_committed,
+                rack: self.rack.clone(),
+                partitions: entries.iter().map(|&(_, entry)| (entry, self.partitions[entry].clone())).collect(),
+                is_due: self.stage != FetchStage::Waiting,
+                min_bytes: self.min_bytes,
+                max_bytes,
             };
-            remote.stage = if is_due { SubFetchStage::Due } else { SubFetchStage::Waiting };
-            env.send_request(remote.shard, request);
+            self.outbound.push(OutboundSubFetch { shard, stage: SubFetchStage::Sent });
+            env.send_request(shard, ShardRequest::Fetch(self.id, request));
         }
     }
 
     /// Returns the shards with a sub-fetch in flight.
-    pub(crate) fn pending_shards(&self) -> impl Iterator<Item = ShardId> {
-        let is_awaited =
-            |remote: &&OutboundSubFetch| !matches!(remote.stage, SubFetchStage::NotSent | SubFetchStage::Ended);
-        self.outbound.iter().filter(is_awaited).map(|remote| remote.shard)
-    }
-
-    /// Returns the number of incomplete sub-fetches.
-    pub(super) fn pending_sub_fetches(&self) -> usize {
-        self.outbound.iter().filter(|remote| remote.stage != SubFetchStage::Ended).count()
+    pub(super) fn pending_shards(&self) -> impl Iterator<Item = ShardId> {
+        self.outbound.iter().map(|remote| remote.shard)
     }
 
     /// Drops records beyond `max_bytes`. Each shard returns at least one batch, so the total can exceed the limit.
     pub(super) fn enforce_max_bytes(&mut self) {
-        if self.outbound.is_empty() {
-            return;
-        }
-
         let mut remaining = self.max_bytes;
         let mut is_first = true;
         for state in &mut self.state {
@@ -197,16 +206,6 @@ impl DelayedFetch {
             }
             is_first = false;
             remaining = remaining.saturating_sub(bytes);
-        }
-    }
-
-    /// In a sub-fetch, reports the available bytes to the origin if they have grown enough.
-    pub(super) fn report_available(&mut self, env: &mut Env<'_>) {
-        let Some(inbound) = &mut self.inbound else { return };
-        let step = if self.available >= inbound.report_from { 1 } else { inbound.report_step };
-        if self.available >= inbound.reported + step {
-            inbound.reported = self.available;
-            env.send_response(self.id, ShardResponse::Available(self.available));
         }
     }
 
@@ -235,22 +234,58 @@ impl DelayedFetch {
         }
 
         for remote in self.outbound.iter_mut().filter(|remote| is_blocked(remote)) {
-            remote.stage = SubFetchStage::Due;
+            remote.stage = SubFetchStage::Sent;
             env.send_request(remote.shard, ShardRequest::FetchHasRecords(self.id));
         }
     }
 
-    /// Builds the result of a sub-fetch.
-    pub(super) fn sub_response(self, inbound: InboundSubFetch) -> HandlerResult {
-        HandlerResult::SubResponse(SubResponse::Fetch(inbound.entries.into_iter().zip(self.state).collect()))
+    /// Builds the result of a sub-fetch, and subscribes the origin to the partitions that have not changed during it.
+    pub(super) fn sub_response(self, services: &mut Services, cx: &Context<'_>, stage: RemoteStage) -> HandlerResult {
+        let inbound = self.inbound.expect("only a sub-fetch has an origin");
+        let mut results = Vec::with_capacity(self.state.len());
+        for (entry, mut state) in inbound.entries.into_iter().zip(self.state) {
+            let mut subscribed = None;
+            if let Some(id) = state.id.take()
+                && VisibleOffsets::of(&cx.partitions, id) == Some(state.offsets)
+            {
+                let replica = cx.partitions.replica(id);
+                services.subscriptions.subscribe(self.id.connection.shard(), replica, state.offsets);
+                subscribed = Some((replica.topic_id(), replica.index()));
+            }
+            results.push(SubFetched { entry, stage, subscribed, state });
+        }
+        HandlerResult::SubResponse(SubResponse::Fetch(results))
+    }
+
+    /// Stores an owner's result for a partition. Returns whether it ends the long poll.
+    fn gather(&mut self, services: &mut Services, result: SubFetched) -> bool {
+        let SubFetched { entry, mut stage, subscribed, state } = result;
+        let remote = self.state[entry].remote.expect("a requested partition stays remote");
+        if let Some(key) = subscribed {
+            services.subscriptions.handle_subscribed(remote.shard, key, state.offsets);
+        }
+
+        // The fetch may have become due while the owner was only counting.
+        if stage == RemoteStage::Counted
+            && matches!(self.stage, FetchStage::Reading { .. })
+            && state.has_unread(&self.partitions[entry], self.is_read_committed)
+        {
+            stage = RemoteStage::Unknown;
+        }
+
+        self.gathered_bytes += state.records.memory();
+        self.available = self.available - self.state[entry].available_bytes + state.available_bytes;
+        let watch = self.state[entry].watch.take();
+        self.state[entry] = PartitionState { remote: Some(Remote { stage, ..remote }), watch, ..state };
+
+        // If the name now belongs to another topic, no notification would match the watch.
+        stage == RemoteStage::Read || subscribed != Some(remote.key) || self.available >= self.min_bytes
     }
 }
 
 impl TryComplete<RemoteReading> for DelayedFetch {
     fn try_complete(&mut self, _: &mut Env<'_>, RemoteReading(from): RemoteReading) -> Status {
-        if let Some(remote) = self.outbound.iter_mut().find(|remote| remote.shard == from)
-            && matches!(remote.stage, SubFetchStage::Waiting | SubFetchStage::Due | SubFetchStage::Blocked)
-        {
+        if let Some(remote) = self.outbound.iter_mut().find(|remote| remote.shard == from) {
             remote.stage = SubFetchStage::Reading;
         }
         Status::Pending
@@ -259,9 +294,7 @@ impl TryComplete<RemoteReading> for DelayedFetch {
 
 impl TryComplete<RemoteBlocked> for DelayedFetch {
     fn try_complete(&mut self, env: &mut Env<'_>, RemoteBlocked(from): RemoteBlocked) -> Status {
-        if let Some(remote) = self.outbound.iter_mut().find(|remote| remote.shard == from)
-            && matches!(remote.stage, SubFetchStage::Waiting | SubFetchStage::Due)
-        {
+        if let Some(remote) = self.outbound.iter_mut().find(|remote| remote.shard == from) {
             remote.stage = SubFetchStage::Blocked;
         }
 
@@ -277,51 +310,56 @@ impl TryComplete<OriginHasRecords> for DelayedFetch {
     }
 }
 
-impl TryComplete<RemoteBytes> for DelayedFetch {
-    fn try_complete(&mut self, _: &mut Env<'_>, RemoteBytes { from, bytes }: RemoteBytes) -> Status {
-        if let Some(remote) = self.outbound.iter_mut().find(|remote| remote.shard == from) {
-            self.available = self.available - remote.available + bytes;
-            remote.available = bytes;
-        }
-        if self.available >= self.min_bytes { self.set_ready() } else { Status::Pending }
-    }
-}
-
 impl TryComplete<Gathered<Self>> for DelayedFetch {
     fn try_complete(&mut self, env: &mut Env<'_>, Gathered(from, results): Gathered<Self>) -> Status {
         // A response that arrives after its sub-fetch timed out is dropped.
-        if let Some(remote) = self.outbound.iter_mut().find(|remote| remote.shard == from)
-            && remote.stage != SubFetchStage::Ended
-        {
-            remote.stage = SubFetchStage::Ended;
-            for (entry, state) in results {
-                self.gathered_bytes += state.records.memory();
-                self.state[entry] = PartitionState { id: None, remote_shard: Some(from), ..state };
-            }
-            if let FetchStage::Reading { outstanding, .. } = &mut self.stage {
-                *outstanding -= 1;
+        let Some(position) = self.pending_shards().position(|shard| shard == from) else { return Status::Pending };
+        self.outbound.swap_remove(position);
+
+        let mut is_due = false;
+        for result in results {
+            is_due |= self.gather(env.services, result);
+        }
+        self.needs_scatter = self.state.iter().any(|state| state.remote_stage() == Some(RemoteStage::Unknown));
+        self.release_blocked_owners(env);
+
+        match self.stage {
+            FetchStage::Waiting if !is_due => Status::Poll(None),
+            FetchStage::Waiting | FetchStage::Ready { .. } => self.set_ready(),
+            FetchStage::Reading { shard_bytes, .. } => {
+                if self.needs_scatter {
+                    self.scatter(env, shard_bytes);
+                }
+                Status::complete_if(self.has_read_all())
             }
         }
-
-        self.release_blocked_owners(env);
-        if self.has_read_all() { Status::Complete } else { self.set_ready() }
     }
 }
 
 impl TryComplete<Expired> for DelayedFetch {
     /// Ends the long poll or, while reading, fails the partitions of unresponsive shards with a retriable error.
     fn try_complete(&mut self, env: &mut Env<'_>, _: Expired) -> Status {
-        let FetchStage::Reading { outstanding, .. } = &mut self.stage else { return self.set_ready() };
-        let is_unresponsive =
-            |remote: &&mut OutboundSubFetch| !matches!(remote.stage, SubFetchStage::Reading | SubFetchStage::Ended);
-        for remote in self.outbound.iter_mut().filter(is_unresponsive) {
-            env.send_request(remote.shard, ShardRequest::Cancel(self.id));
-            remote.stage = SubFetchStage::Ended;
-            *outstanding -= 1;
-            for state in self.state.iter_mut().filter(|state| state.remote_shard == Some(remote.shard)) {
+        if !matches!(self.stage, FetchStage::Reading { .. }) {
+            return self.set_ready();
+        }
+
+        for unresponsive in self.outbound.extract_if(.., |remote| remote.stage != SubFetchStage::Reading) {
+            env.send_request(unresponsive.shard, ShardRequest::Cancel(self.id));
+        }
+        for state in &mut self.state {
+            let Some(remote) = state.remote else { continue };
+            let is_lost = matches!(remote.stage, RemoteStage::Unknown | RemoteStage::Requested)
+                && self.outbound.iter().all(|sent| sent.shard != remote.shard);
+            if is_lost {
                 state.fail(ErrorCode::NOT_LEADER_OR_FOLLOWER);
             }
         }
-        Status::complete_if(*outstanding == 0)
+
+        // A shard that is reading may be asked again afterwards, which needs a timeout too.
+        if self.outbound.is_empty() {
+            Status::complete_if(self.has_read_all())
+        } else {
+            Status::Poll(Some(env.cx.now.monotonic.saturating_add(limits::SUBREQUEST_TIMEOUT)))
+        }
     }
 }

@@ -14,11 +14,8 @@ pub(crate) struct SubFetch {
     pub(super) rack: Option<Arc<str>>,
     /// Partitions, each with its index in the origin's fetch.
     pub(super) partitions: Vec<(usize, FetchPartition)>,
-    /// Whether to read immediately.
+    /// Whether to read even if fewer than `min_bytes` are available.
     pub(super) is_due: bool,
     pub(super) min_bytes: u64,
-    /// From this many available bytes on, every increase is reported; below it, only increases of `report_step`.
-    pub(super) report_from: u64,
-    pub(super) report_step: u64,
     pub(super) max_bytes: usize,
 }

@@ -1,12 +1,13 @@
 //! Fetch handler tests.
 
+mod subscriptions;
 mod transactions;
 
 use alloc::string::{String, ToString};
 use alloc::vec;
 use alloc::vec::Vec;
 
-use corelog_base::types::{ConnectionId, LeaderEpoch, Micros, Offset};
+use corelog_base::types::{ConnectionId, LeaderEpoch, Micros, Offset, ShardId};
 use corelog_wire::api::fetch::{FetchPartition as WirePartition, FetchTopic, ReplicaState};
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
