@@ -7,7 +7,7 @@
 //! Invariants:
 //! - A share partition exists only within one leader epoch.
 //! - [`Request::Acquire`] is answered at once, and every acknowledgement gets exactly one [`Reply::Confirmed`].
-//! - While records can be acquired and requests wait for them, one of those has been woken.
+//! - While records can be acquired and sessions wait for them, one of those has been woken.
 
 pub(crate) mod chunk;
 pub mod coordinator;
@@ -55,6 +55,11 @@ pub struct ShareMember {
 }
 
 impl ShareMember {
+    /// Returns the id under which messages that belong to no request travel to and from the session's shard.
+    pub fn address(&self) -> RequestId {
+        RequestId { connection: self.connection, number: 0 }
+    }
+
     /// Whether both are sessions of one member. Another principal can use the same member id through another shard.
     fn is_same_member(&self, other: &Self) -> bool {
         self.member == other.member && self.principal == other.principal
@@ -118,10 +123,12 @@ pub struct Acquisition {
 /// A request to the owner of partitions. The integers are entry indexes of the client's request.
 #[derive(Debug)]
 pub enum Request {
-    /// Acquires from the partitions in order. If the budget stays untouched, the request waits for a [`Reply::Wake`].
-    Acquire(Arc<ShareMember>, Arc<[(usize, TopicPartition)]>, Budget),
-    /// Ends the wait.
-    Unwatch,
+    /// Acquires from the partitions in order. For each that has no records, the session waits for a [`Reply::Wake`].
+    Acquire(Arc<ShareMember>, Vec<(usize, TopicPartition)>, Budget),
+    /// Answers a [`Reply::Wake`] if the member is not fetching, so that another one is woken.
+    Decline(Arc<ShareMember>, TopicPartition),
+    /// Ends all waits of a session.
+    Unwatch(Arc<ShareMember>),
     /// Applies ascending, disjoint acknowledgements.
     Acknowledge(Arc<ShareMember>, usize, TopicPartition, Vec<Acknowledgement>),
     /// Releases all records of a member that closed its session.
@@ -142,10 +149,10 @@ pub enum Write {
 /// A message to the shard of the client's request.
 #[derive(Debug)]
 pub enum Reply {
-    /// The partitions that had records or failed, and the remaining budget.
+    /// The result of each partition that the budget reached, and the rest of it. An empty acquisition starts a wait.
     Acquired(Vec<(usize, Result<Acquisition, ErrorCode>)>, Budget),
-    /// Records may be available.
-    Wake,
+    /// Records may be available, which ends the session's wait for the partition. This belongs to no request.
+    Wake(Arc<ShareMember>, TopicPartition),
     /// The write for an entry is committed, or failed.
     Confirmed(usize, Write, ErrorCode),
 }
@@ -216,6 +223,11 @@ struct Shared {
 }
 
 impl Shared {
+    /// Ends a session's wait for a partition.
+    fn wake(&mut self, holder: Arc<ShareMember>, partition: TopicPartition) {
+        self.replies.push_back((holder.address(), Reply::Wake(holder, partition)));
+    }
+
     /// Returns the bytes that all read-ahead chunks may use.
     fn read_ahead_limit(cx: &Context<'_>) -> usize {
         usize::try_from(cx.config.memory.reads / 2).unwrap_or(usize::MAX)
@@ -339,8 +351,6 @@ pub struct SharePartitions {
     shared: Shared,
     /// At most one per share partition. It may fire early.
     timers: BTreeSet<(Instant, Key)>,
-    /// The share partitions that each long poll waits for.
-    watches: BTreeMap<RequestId, Vec<Key>>,
 }
 
 impl SharePartitions {
@@ -348,7 +358,16 @@ impl SharePartitions {
     pub fn handle_request(&mut self, cx: &mut Context<'_>, id: RequestId, request: Request) {
         match request {
             Request::Acquire(holder, partitions, budget) => self.acquire(cx, id, &holder, &partitions, budget),
-            Request::Unwatch => self.unwatch(id),
+            Request::Decline(holder, partition) => {
+                if let Ok(key) = key_of(cx, partition, &holder) {
+                    self.table.touch(&key);
+                }
+            }
+            Request::Unwatch(holder) => {
+                for (_, partition) in self.table.partitions.iter_mut().filter(|(key, _)| key.1 == holder.group) {
+                    partition.unwatch(&holder);
+                }
+            }
             Request::Acknowledge(holder, entry, partition, acknowledgements) => {
                 let result = key_of(cx, partition, &holder).and_then(|key| {
                     let partition = self.table.touch(&key).ok_or(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)?;
@@ -371,10 +390,7 @@ impl SharePartitions {
         partitions: &[(usize, TopicPartition)],
         mut budget: Budget,
     ) {
-        self.unwatch(id);
-
         let mut results = Vec::new();
-        let mut visited = Vec::new();
         for &(entry, partition) in partitions {
             if budget.records <= 0 {
                 break;
@@ -382,31 +398,16 @@ impl SharePartitions {
             let result = key_of(cx, partition, holder).and_then(|key| {
                 self.table.load(cx, &key, &holder.principal)?;
                 let partition = self.table.touch(&key).expect("loaded above");
-                visited.push(key);
-                partition.acquire(cx, &mut self.shared, (id, entry), holder, &mut budget)
+                partition.unwatch(holder);
+                let acquisition = partition.acquire(cx, &mut self.shared, (id, entry), holder, &mut budget)?;
+                if acquisition.ranges.is_empty() {
+                    partition.watch(holder, budget.min_bytes);
+                }
+                Ok(acquisition)
             });
-            let is_empty = result.as_ref().is_ok_and(|acquisition| acquisition.ranges.is_empty());
-            if !is_empty {
-                results.push((entry, result));
-            }
-        }
-
-        // Nothing was acquired, so the request becomes a long poll.
-        if budget.is_untouched {
-            for key in &visited {
-                self.table.touch(key).expect("visited above").waiters.push_back((id, budget.min_bytes));
-            }
-            self.watches.insert(id, visited);
+            results.push((entry, result));
         }
         self.shared.replies.push_back((id, Reply::Acquired(results, budget)));
-    }
-
-    fn unwatch(&mut self, id: RequestId) {
-        for key in self.watches.remove(&id).unwrap_or_default() {
-            if let Some(partition) = self.table.touch(&key) {
-                partition.waiters.retain(|(waiter, _)| *waiter != id);
-            }
-        }
     }
 
     /// Releases the locks of the members of `group` for which `has_left` holds.

@@ -408,7 +408,11 @@ impl KafkaServer {
                 }
             }
             ShardResponse::Appended => self.forwarded.release(from, id),
-            ShardResponse::Share(reply) => self.trigger(env, id, Trigger::ShareReplied(ShareReplied(from, reply))),
+            ShardResponse::Share(reply) => {
+                if let Some(id) = env.services.route_share_reply(&mut env.cx, from, id, &reply) {
+                    self.trigger(env, id, Trigger::ShareReplied(ShareReplied(from, reply)));
+                }
+            }
             ShardResponse::Reading => self.trigger(env, id, Trigger::RemoteReading(RemoteReading(from))),
             ShardResponse::Blocked => self.trigger(env, id, Trigger::RemoteBlocked(RemoteBlocked(from))),
         }

@@ -116,8 +116,8 @@ pub(super) struct SharePartition {
     /// Set from a failed call until the next successful one.
     retry_at: Option<Instant>,
     confirmations: VecDeque<Confirmation>,
-    /// Long polls with their `min_bytes`, oldest first.
-    pub(super) waiters: VecDeque<(RequestId, u64)>,
+    /// The waiting sessions with their `min_bytes`, oldest first.
+    waiters: VecDeque<(Arc<ShareMember>, u64)>,
     pub(super) reader: Reader,
     /// Empty unless the group is ordered by key.
     pub(super) keys: KeyIndex,
@@ -604,14 +604,23 @@ impl SharePartition {
         self.wake_one(cx, shared);
 
         let has_work = self.stored_version < self.window.version() || self.dead_letters.is_some();
-        if has_work || !self.waiters.is_empty() {
+        if has_work {
             self.used_at = now;
         }
         now < self.used_at + IDLE_TIMEOUT || self.window.next_deadline().is_some()
     }
 
-    /// Wakes the oldest long poll that can make progress. One is enough: its request advances the partition again,
-    /// whether or not it acquires.
+    /// Makes a session wait until `min_bytes` are available.
+    pub(super) fn watch(&mut self, holder: &Arc<ShareMember>, min_bytes: u64) {
+        self.waiters.push_back((Arc::clone(holder), min_bytes));
+    }
+
+    pub(super) fn unwatch(&mut self, holder: &Arc<ShareMember>) {
+        self.waiters.retain(|(waiter, _)| !Arc::ptr_eq(waiter, holder));
+    }
+
+    /// Wakes the oldest waiter that can make progress. One is enough: whether it acquires or declines, that advances the
+    /// partition again.
     fn wake_one(&mut self, cx: &Context<'_>, shared: &mut Shared) {
         if self.waiters.is_empty() || self.reader.in_flight().is_some() {
             return;
@@ -625,9 +634,9 @@ impl SharePartition {
         }
 
         if let Some(position) = self.waiters.iter().position(|(_, min_bytes)| is_ready(*min_bytes))
-            && let Some((request, _)) = self.waiters.remove(position)
+            && let Some((holder, _)) = self.waiters.remove(position)
         {
-            shared.replies.push_back((request, Reply::Wake));
+            shared.wake(holder, (TopicId(self.state_key.topic_id), self.state_key.partition));
         }
     }
 
@@ -638,10 +647,12 @@ impl SharePartition {
         retries.fold(self.window.next_deadline().unwrap_or(self.used_at + IDLE_TIMEOUT), Instant::min)
     }
 
-    /// Fails the unconfirmed requests and wakes the waiting ones.
+    /// Fails the unconfirmed requests and wakes the waiting sessions.
     pub(super) fn unload(mut self, shared: &mut Shared) {
         self.reply(shared, ErrorCode::NOT_LEADER_OR_FOLLOWER, |_| true);
-        shared.replies.extend(self.waiters.iter().map(|(request, _)| (*request, Reply::Wake)));
+        for (holder, _) in self.waiters {
+            shared.wake(holder, (TopicId(self.state_key.topic_id), self.state_key.partition));
+        }
     }
 
     /// Completes the leading confirmations that are due with `code`.

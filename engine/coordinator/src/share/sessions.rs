@@ -3,14 +3,17 @@
 //! A session belongs to the shard of the connection that opened it, and ends with that connection. Only its
 //! principal can continue, replace or close it. Their memory has a [fair limit](corelog_base::fair_limit). Their number is
 //! configured and so has no reserve: the largest holder loses a session instead. Its member keeps its locks.
+//!
+//! A partition is *idle* while the session waits for it on its owner. A fetch visits only the others, which are *active*.
 
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::Bound;
 
 use corelog_base::fair_limit::{Demand, Ledger};
 use corelog_base::limits;
-use corelog_base::types::{ConnectionId, Principal};
+use corelog_base::types::{ConnectionId, Instant, Micros, Principal, RequestId};
 use corelog_wire::api::share_fetch::{CLOSE_EPOCH, OPEN_EPOCH};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
@@ -18,9 +21,11 @@ use corelog_wire::ids::TopicId;
 use super::ShareMember;
 
 /// Estimated memory of a session, without its group id and partitions.
-const SESSION_BYTES: usize = 768;
-/// Estimated memory of a partition in a session.
-const PARTITION_BYTES: usize = 40;
+const SESSION_BYTES: usize = 1_280;
+/// Estimated memory of a partition in a session, with its wait.
+const PARTITION_BYTES: usize = 100;
+/// A session that fetches visits even its idle partitions this often, which keeps them loaded.
+const VISIT_INTERVAL: Micros = Micros::from_secs(60);
 
 /// A topic id and partition index.
 pub type TopicPartition = (TopicId, i32);
@@ -49,6 +54,23 @@ struct Session {
     holder: Arc<ShareMember>,
     next_epoch: i32,
     partitions: BTreeSet<TopicPartition>,
+    active: BTreeSet<TopicPartition>,
+    /// The request that is acquiring records.
+    fetch: Option<RequestId>,
+    /// The connection and metadata offset with which the idle partitions were authorized and located.
+    view: Option<(ConnectionId, u64)>,
+    visit_all_at: Instant,
+}
+
+/// The part of a session that a fetch starts with.
+#[derive(Debug, Default)]
+pub struct FetchedPartitions {
+    /// The active partitions, sorted.
+    pub active: Vec<TopicPartition>,
+    /// The number of idle partitions.
+    pub idle_count: usize,
+    /// The topics of both.
+    pub topics: Vec<TopicId>,
 }
 
 impl Session {
@@ -70,10 +92,12 @@ pub struct ShareSessions {
     count: usize,
     /// Estimated bytes of all sessions.
     memory: Ledger<Principal>,
+    /// Sessions whose waits must be ended.
+    unwatched: Vec<Arc<ShareMember>>,
 }
 
 impl ShareSessions {
-    /// Opens, continues or closes a session. Returns its member and partitions; a closed session has none.
+    /// Opens, continues or closes a session. Returns its member.
     ///
     /// # Errors
     /// Kafka's code for a missing session, a wrong epoch, or exceeding `sessions_max` or `bytes_max`. Nothing is changed.
@@ -82,7 +106,7 @@ impl ShareSessions {
         request: &SessionRequest<'_>,
         sessions_max: usize,
         bytes_max: usize,
-    ) -> Result<(Arc<ShareMember>, Vec<TopicPartition>), ErrorCode> {
+    ) -> Result<Arc<ShareMember>, ErrorCode> {
         let SessionRequest { group, member, connection, principal, epoch, added, forgotten } = *request;
         let known = self.sessions.get(member).and_then(|all| all.iter().find(|it| *it.holder.group == *group));
         Self::check_epoch(request, known)?;
@@ -109,7 +133,7 @@ impl ShareSessions {
             if epoch == CLOSE_EPOCH
                 && let Some(holder) = closed
             {
-                return Ok((holder, Vec::new()));
+                return Ok(holder);
             }
 
             let holder = Arc::new(ShareMember {
@@ -119,7 +143,15 @@ impl ShareSessions {
                 connection,
             });
             let of_member = self.sessions.entry(Arc::clone(&holder.member)).or_default();
-            of_member.push(Session { holder, next_epoch: OPEN_EPOCH, partitions: BTreeSet::new() });
+            of_member.push(Session {
+                holder,
+                next_epoch: OPEN_EPOCH,
+                partitions: BTreeSet::new(),
+                active: BTreeSet::new(),
+                fetch: None,
+                view: None,
+                visit_all_at: Instant::ZERO,
+            });
             self.count += 1;
             self.memory.resize(principal, 0, session_bytes(group, 0));
         }
@@ -131,11 +163,78 @@ impl ShareSessions {
 
         let before = session.memory();
         session.partitions.extend(added);
+        session.active.extend(added);
+        let mut has_shrunk = false;
         for partition in forgotten {
-            session.partitions.remove(partition);
+            has_shrunk |= session.partitions.remove(partition);
+            session.active.remove(partition);
+        }
+
+        // Assignments rarely change, so all waits start over.
+        if has_shrunk {
+            session.fetch = None;
+            session.view = None;
+            self.unwatched.push(Arc::clone(&session.holder));
         }
         self.memory.resize(principal, before, session.memory());
-        Ok((Arc::clone(&session.holder), session.partitions.iter().copied().collect()))
+        Ok(Arc::clone(&session.holder))
+    }
+
+    /// Makes `id` the fetch of a session, in place of any other. A closed session has no partitions.
+    ///
+    /// All partitions become active if `metadata_offset` is `None` or differs from that of the previous fetch.
+    pub fn begin_fetch(
+        &mut self,
+        now: Instant,
+        holder: &Arc<ShareMember>,
+        id: RequestId,
+        metadata_offset: Option<u64>,
+    ) -> FetchedPartitions {
+        let Some(session) = self.find(holder) else { return FetchedPartitions::default() };
+        let view = metadata_offset.map(|offset| (id.connection, offset));
+        if view.is_none() || view != session.view || now >= session.visit_all_at {
+            session.active.clone_from(&session.partitions);
+            session.view = view;
+            session.visit_all_at = now + VISIT_INTERVAL;
+        }
+        session.fetch = Some(id);
+
+        let mut topics = Vec::new();
+        let mut next = session.partitions.first();
+        while let Some(&(topic, _)) = next {
+            topics.push(topic);
+            next = session.partitions.range((Bound::Excluded((topic, i32::MAX)), Bound::Unbounded)).next();
+        }
+        let idle_count = session.partitions.len() - session.active.len();
+        FetchedPartitions { active: session.active.iter().copied().collect(), idle_count, topics }
+    }
+
+    /// Returns the active partitions of a session, unless `id` is no longer its fetch.
+    pub fn active_mut(&mut self, holder: &Arc<ShareMember>, id: RequestId) -> Option<&mut BTreeSet<TopicPartition>> {
+        self.find(holder).filter(|session| session.fetch == Some(id)).map(|session| &mut session.active)
+    }
+
+    /// Records that the request `id` acquires no more records.
+    pub fn end_fetch(&mut self, holder: &Arc<ShareMember>, id: RequestId) {
+        if let Some(session) = self.find(holder) {
+            session.fetch.take_if(|fetch| *fetch == id);
+        }
+    }
+
+    /// Activates a partition after a [`super::Reply::Wake`]. Returns the fetch that must visit or decline it, if there is one.
+    pub fn handle_wake(&mut self, holder: &Arc<ShareMember>, partition: TopicPartition) -> Option<RequestId> {
+        let session = self.find(holder).filter(|session| session.partitions.contains(&partition))?;
+        session.active.insert(partition);
+        session.fetch
+    }
+
+    /// Returns a session for which every shard needs a [`super::Request::Unwatch`], before any further request.
+    pub fn poll_unwatched(&mut self) -> Option<Arc<ShareMember>> {
+        self.unwatched.pop()
+    }
+
+    fn find(&mut self, holder: &Arc<ShareMember>) -> Option<&mut Session> {
+        self.sessions.get_mut(&holder.member)?.iter_mut().find(|session| Arc::ptr_eq(&session.holder, holder))
     }
 
     /// Checks that a request may open a session, or may use the member's `known` one.
@@ -175,6 +274,7 @@ impl ShareSessions {
             for session in sessions.extract_if(.., |session| matches(&session.holder)) {
                 self.count -= 1;
                 self.memory.resize(&session.holder.principal, session.memory(), 0);
+                self.unwatched.push(Arc::clone(&session.holder));
                 removed.push(session.holder);
             }
             !sessions.is_empty()
@@ -230,7 +330,7 @@ mod tests {
     #[test]
     fn large_sessions_do_not_lock_out_small_ones() {
         let mut sessions = ShareSessions::default();
-        assert_eq!(["a", "b", "c"].map(|member| open(&mut sessions, "u", "g", member, 1_230)), [true, true, false]);
+        assert_eq!(["a", "b", "c"].map(|member| open(&mut sessions, "u", "g", member, 487)), [true, true, false]);
         assert!(!open(&mut sessions, "u", &"g".repeat(30_000), "long", 1));
         assert!(open(&mut sessions, "u", "g", "small", 10));
 

@@ -185,9 +185,36 @@ impl Services {
         for holder in self.share_sessions.remove(|holder| holder.connection == connection) {
             for owner in ShardTopology::all(cx.topology.shard_count) {
                 let request = share::Request::Disconnect(Arc::clone(&holder));
-                self.send_share_request(cx, owner.shard_id, RequestId { connection, number: 0 }, request);
+                self.send_share_request(cx, owner.shard_id, holder.address(), request);
             }
         }
+        self.end_share_waits(cx);
+    }
+
+    /// Ends the waits of the share sessions that were removed or have lost partitions.
+    pub(crate) fn end_share_waits(&mut self, cx: &mut Context<'_>) {
+        while let Some(holder) = self.share_sessions.poll_unwatched() {
+            for owner in ShardTopology::all(cx.topology.shard_count) {
+                let request = share::Request::Unwatch(Arc::clone(&holder));
+                self.send_share_request(cx, owner.shard_id, holder.address(), request);
+            }
+        }
+    }
+
+    /// Returns the request that a reply from share partitions is for. A wake-up for a session without a fetch is declined.
+    pub(crate) fn route_share_reply(
+        &mut self,
+        cx: &mut Context<'_>,
+        from: ShardId,
+        id: RequestId,
+        reply: &share::Reply,
+    ) -> Option<RequestId> {
+        let share::Reply::Wake(holder, partition) = reply else { return Some(id) };
+        let fetch = self.share_sessions.handle_wake(holder, *partition);
+        if fetch.is_none() {
+            self.send_share_request(cx, from, id, share::Request::Decline(Arc::clone(holder), *partition));
+        }
+        fetch
     }
 
     /// Passes a request to the share partitions of `owner`, which may be this shard.
@@ -269,7 +296,9 @@ impl Services {
     pub(crate) fn poll_trigger(&mut self, cx: &mut Context<'_>) -> Option<(RequestId, Trigger)> {
         while let Some((id, reply)) = self.shares.poll_reply() {
             if cx.topology.owns_connection(id.connection) {
-                return Some((id, Trigger::ShareReplied(ShareReplied(cx.topology.shard_id, reply))));
+                let from = cx.topology.shard_id;
+                let Some(id) = self.route_share_reply(cx, from, id, &reply) else { continue };
+                return Some((id, Trigger::ShareReplied(ShareReplied(from, reply))));
             }
             let response = ShardMessage::Response(id, ShardResponse::Share(reply));
             self.outbox.send(id.connection.shard(), response, cx.actions);

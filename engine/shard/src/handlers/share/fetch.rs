@@ -2,16 +2,17 @@
 //!
 //! Acknowledgements go to the owners of their partitions at once. Records are then acquired from one shard after the
 //! other, each within the budget that the previous ones left, because an acquisition cannot be undone. If there are
-//! none, the request waits until an owner wakes it. The response is sent when all its writes are confirmed.
+//! none, the request waits until an owner wakes its session. Partitions for which the session already waits are not
+//! visited. The response is sent when all its writes are confirmed.
 
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_base::limits;
 use corelog_base::metrics::ShareRequestCounts;
 use corelog_base::types::{Micros, Offset, RequestId, Session, ShardId, ShardTopology};
-use corelog_coordinator::share::sessions::{SessionRequest, TopicPartition};
+use corelog_coordinator::share::sessions::{FetchedPartitions, SessionRequest, TopicPartition};
 use corelog_coordinator::share::{
     self, AcknowledgeType, Acknowledgement, Acquisition, Budget, Reply, Request, ShareMember, Write,
 };
@@ -46,8 +47,6 @@ pub(crate) const MEMBER_ID_BYTES_MAX: usize = 36;
 const OWNER_TIMEOUT: Micros = Micros::from_secs(12);
 /// Ranges of equal acknowledgements per request, to bound memory amplification.
 const ACKNOWLEDGEMENTS_MAX: usize = 1 << 20;
-/// Estimated memory of waiting for one partition, here and on its owner.
-const WATCH_BYTES: usize = 96;
 /// 2^32 divided by the golden ratio, for Fibonacci hashing.
 const EPOCH_HASH_FACTOR: u32 = 0x9e37_79b9;
 
@@ -59,12 +58,16 @@ pub(crate) struct DelayedShareFetch {
     holder: Arc<ShareMember>,
     /// The client and the version of the ACLs when the request began, if there is an authorizer.
     reader: Option<(Session, u64)>,
-    /// Sorted by partition.
     entries: Vec<Entry>,
-    owners: Vec<Owner>,
+    /// The entries that may have records, in the order of their visits.
+    unvisited: Vec<usize>,
+    /// The entry at which that order starts.
+    first: usize,
+    /// The wake-ups that no visit has answered yet, each with its sender.
+    wakes: BTreeSet<(ShardId, TopicPartition)>,
     budget: Budget,
-    /// The owner whose response to [`Request::Acquire`] is outstanding. Such a request is called a *visit*.
-    visiting: Option<usize>,
+    /// Whether the response to a [`Request::Acquire`] is outstanding. Such a request is called a *visit*.
+    is_visiting: bool,
     /// Confirmations still to come.
     unconfirmed: usize,
     /// The long poll is over.
@@ -81,25 +84,14 @@ struct Entry {
     partition: TopicPartition,
     /// Whether the response includes the partition although it has no records or error.
     is_listed: bool,
-    is_fetched: bool,
+    /// The shard to acquire from, if the partition is fetched.
+    owner: Option<ShardId>,
     has_acknowledgements: bool,
     error: ErrorCode,
     acknowledge_error: ErrorCode,
     acquisition: Acquisition,
     /// The result of the acquisition's write.
     confirmation: ErrorCode,
-}
-
-/// A shard with partitions to acquire from.
-#[derive(Debug)]
-struct Owner {
-    shard: ShardId,
-    /// The partitions, each with its index in the request's entries.
-    partitions: Arc<[(usize, TopicPartition)]>,
-    /// The shard may have records.
-    needs_visit: bool,
-    /// The request may be registered there as waiting.
-    is_watching: bool,
 }
 
 /// A ShareFetch request, or a ShareAcknowledge request as one that fetches nothing.
@@ -117,14 +109,6 @@ struct ShareRequest<'a> {
 
 /// The acknowledgements of each partition in a request, or the reason why they are invalid.
 type Acknowledgements = BTreeMap<TopicPartition, Result<Vec<Acknowledgement>, ErrorCode>>;
-
-/// A partition to acquire records from.
-struct Target {
-    shard: ShardId,
-    /// The index in the request's entries.
-    entry: usize,
-    partition: TopicPartition,
-}
 
 pub(crate) fn handle(
     services: &mut Services,
@@ -241,7 +225,7 @@ fn begin(
     let (holder, fetched) = update_session(services, cx, request_cx, request)?;
     let mut acknowledged = parse_acknowledgements(request);
 
-    let mut partitions: Vec<_> = fetched.iter().chain(acknowledged.keys()).copied().collect();
+    let mut partitions: Vec<_> = fetched.active.iter().chain(acknowledged.keys()).copied().collect();
     partitions.sort_unstable();
     partitions.dedup();
 
@@ -251,33 +235,42 @@ fn begin(
         holder,
         reader: cx.authorizer.map(|authorizer| (request_cx.session().clone(), authorizer.version())),
         entries: Vec::with_capacity(partitions.len()),
-        owners: Vec::new(),
+        unvisited: Vec::new(),
+        first: 0,
+        wakes: BTreeSet::new(),
         budget: request.budget,
-        visiting: None,
+        is_visiting: false,
         unconfirmed: 0,
         is_due: false,
         has_expired: false,
         record_bytes: 0,
     };
 
-    let mut targets = Vec::new();
     for (index, partition) in partitions.into_iter().enumerate() {
+        services.count_examined_partition();
         let owner = locate(cx, request_cx, partition);
         fetch.entries.push(Entry::new(partition));
         if let Some(acknowledgements) = acknowledged.remove(&partition) {
             fetch.acknowledge(services, cx, index, owner, acknowledgements);
         }
 
-        if fetched.binary_search(&partition).is_ok() {
-            fetch.entries[index].is_fetched = true;
+        if fetched.active.binary_search(&partition).is_ok() {
             match owner {
-                Ok(shard) => targets.push(Target { shard, entry: index, partition }),
+                Ok(shard) => fetch.entries[index].owner = Some(shard),
                 Err(error) => fetch.entries[index].error = error,
             }
         }
     }
 
-    fetch.owners = plan_visits(targets, request.epoch);
+    // Each request starts at another partition, so that none is starved. The hash avoids resonance with clients that
+    // use a fixed number of epochs per fetch.
+    let hash = request.epoch.unsigned_abs().wrapping_mul(EPOCH_HASH_FACTOR);
+    fetch.first = ((u64::from(hash) * fetch.entries.len() as u64) >> 32) as usize;
+    fetch.plan_visits();
+
+    for topic in fetched.topics {
+        count_request(services, cx, topic, &ShareRequestCounts { fetches: 1, ..ShareRequestCounts::default() });
+    }
 
     // The member may hold records on any shard. They are released after the acknowledgements above have been applied.
     if request.epoch == CLOSE_EPOCH {
@@ -288,7 +281,8 @@ fn begin(
 
     // A client must learn of a new leader without waiting for the long poll.
     let has_moved = fetch.entries.iter().any(|entry| entry.error == ErrorCode::NOT_LEADER_OR_FOLLOWER);
-    let until = if request.max_wait_ms <= 0 || fetch.owners.is_empty() || has_moved {
+    let has_partitions = !fetch.unvisited.is_empty() || fetched.idle_count > 0;
+    let until = if request.max_wait_ms <= 0 || !has_partitions || has_moved {
         fetch.is_due = true;
         fetch.has_expired = true;
         fetch.budget.min_bytes = 0;
@@ -296,18 +290,17 @@ fn begin(
     } else {
         deadline(cx.now.monotonic, request.max_wait_ms.into())
     };
-    let weight = fetch.entries.len() * (size_of::<Entry>() + WATCH_BYTES) + fetch.holder.group.len();
+    let weight = (fetch.entries.len() + fetched.idle_count) * size_of::<Entry>() + fetch.holder.group.len();
     Ok(Wait::new(weight).deadline(Some(until)).delay(fetch))
 }
 
-/// Authorizes the member and applies the request to its share session. Returns the member and the sorted partitions to
-/// fetch from.
+/// Authorizes the member and applies the request to its share session. Returns the member and the partitions to fetch from.
 fn update_session(
     services: &mut Services,
-    cx: &Context<'_>,
+    cx: &mut Context<'_>,
     request_cx: &RequestContext<'_>,
     request: &ShareRequest<'_>,
-) -> Result<(Arc<ShareMember>, Vec<TopicPartition>), ErrorCode> {
+) -> Result<(Arc<ShareMember>, FetchedPartitions), ErrorCode> {
     let group = request.group.filter(|group| !group.is_empty()).ok_or(ErrorCode::INVALID_REQUEST)?;
     request_cx.authorize(cx, AclOperation::Read, Resource::Group(group))?;
     let member = request.member.filter(|member| (1..=MEMBER_ID_BYTES_MAX).contains(&member.len()));
@@ -329,11 +322,17 @@ fn update_session(
     };
     let sessions_max = cx.config.groups.share_sessions_max.div_ceil(cx.topology.shard_count as usize);
     let bytes_max = cx.memory_part(limits::SESSIONS_MEMORY_DIVISOR);
-    let (holder, mut fetched) = services.share_sessions.update(&session, sessions_max, bytes_max)?;
-
+    let holder = services.share_sessions.update(&session, sessions_max, bytes_max)?;
+    services.end_share_waits(cx);
     if request.budget.records <= 0 {
-        fetched.clear();
+        return Ok((holder, FetchedPartitions::default()));
     }
+
+    // A fetch that does not wait could miss a wake-up that is on its way, and none is sent for fewer than `min_bytes`.
+    let skips_idle = request.max_wait_ms > 0 && request.budget.min_bytes <= 1;
+    let metadata_offset = skips_idle.then_some(cx.metadata.image().offset().0);
+    let fetched =
+        services.share_sessions.begin_fetch(cx.now.monotonic, &holder, request_cx.request.id, metadata_offset);
     Ok((holder, fetched))
 }
 
@@ -352,23 +351,12 @@ fn parse_acknowledgements(request: &ShareRequest<'_>) -> Acknowledgements {
     acknowledged
 }
 
-/// Groups the targets by shard, in the order in which the shards are visited.
-fn plan_visits(mut targets: Vec<Target>, epoch: i32) -> Vec<Owner> {
-    // Each request starts at another partition, so that none is starved. The hash avoids resonance with clients that
-    // use a fixed number of epochs per fetch.
-    let hash = epoch.unsigned_abs().wrapping_mul(EPOCH_HASH_FACTOR);
-    let first = (u64::from(hash) * targets.len() as u64) >> 32;
-    targets.rotate_left(first as usize);
-
-    let mut owners: Vec<Owner> = Vec::new();
-    for &Target { shard, .. } in &targets {
-        if owners.iter().all(|owner| owner.shard != shard) {
-            let owned = targets.iter().filter(|target| target.shard == shard);
-            let partitions = owned.map(|target| (target.entry, target.partition)).collect();
-            owners.push(Owner { shard, partitions, needs_visit: true, is_watching: false });
-        }
+/// Adds to the request metrics of a topic, if it exists.
+fn count_request(services: &mut Services, cx: &Context<'_>, topic: TopicId, counts: &ShareRequestCounts) {
+    if cx.metadata.image().topic_by_id(topic).is_some() {
+        services.share_requests.add(counts);
+        services.share_topics.entry(topic).or_default().add(counts);
     }
-    owners
 }
 
 /// Returns the shard that leads a partition.
@@ -442,13 +430,18 @@ impl Entry {
         Self {
             partition,
             is_listed: false,
-            is_fetched: false,
+            owner: None,
             has_acknowledgements: false,
             error: ErrorCode::NONE,
             acknowledge_error: ErrorCode::NONE,
             acquisition: Acquisition::default(),
             confirmation: ErrorCode::REQUEST_TIMED_OUT,
         }
+    }
+
+    /// Whether the partition is fetched and has no result yet. A second result could have lower offsets than the first.
+    fn may_acquire(&self) -> bool {
+        self.owner.is_some() && self.error.is_none() && self.acquisition.ranges.is_empty()
     }
 
     /// Removes the acquired records from the response and reports `error`.
@@ -499,24 +492,66 @@ impl DelayedShareFetch {
         }
     }
 
+    /// Queues all fetched partitions for a visit.
+    fn plan_visits(&mut self) {
+        let order = (self.first..self.entries.len()).chain(0..self.first);
+        self.unvisited = order.filter(|index| self.entries[*index].may_acquire()).collect();
+    }
+
     /// Returns the next owner to visit, unless the budget is used up.
-    fn next_owner(&self) -> Option<usize> {
+    fn next_owner(&self) -> Option<ShardId> {
         if self.budget.records <= 0 {
             return None;
         }
-        self.owners.iter().position(|owner| owner.needs_visit)
+        self.entries[*self.unvisited.first()?].owner
     }
 
     fn is_acquiring(&self) -> bool {
-        self.visiting.is_some() || self.next_owner().is_some() || !self.is_due
+        self.is_visiting || self.next_owner().is_some() || !self.is_due
+    }
+
+    /// Acquires from the unvisited partitions of `owner`.
+    fn visit(&mut self, env: &mut Env<'_>, owner: ShardId) {
+        let Some(active) = env.services.share_sessions.active_mut(&self.holder, self.id) else {
+            // The session has ended or has a later fetch, so nothing would end the waits that a visit starts.
+            self.unvisited.clear();
+            self.is_due = true;
+            return;
+        };
+
+        let visited = self.unvisited.extract_if(.., |index| self.entries[*index].owner == Some(owner));
+        let partitions: Vec<_> = visited.map(|index| (index, self.entries[index].partition)).collect();
+
+        // A visit ends the earlier waits.
+        active.extend(partitions.iter().map(|(_, partition)| *partition));
+        self.is_visiting = true;
+        let request = Request::Acquire(Arc::clone(&self.holder), partitions, self.budget);
+        env.services.send_share_request(&mut env.cx, owner, self.id, request);
+    }
+
+    /// Queues a visit to a partition that may have records now.
+    fn handle_wake(&mut self, env: &mut Env<'_>, from: ShardId, partition: TopicPartition) {
+        // A partition without an entry was idle, so it was authorized under the ACLs with which this request began.
+        let index = self.entries.iter().position(|entry| entry.partition == partition).unwrap_or_else(|| {
+            self.entries.push(Entry { owner: Some(from), ..Entry::new(partition) });
+            self.entries.len() - 1
+        });
+
+        let entry = &self.entries[index];
+        if self.is_due || !entry.may_acquire() || entry.owner != Some(from) {
+            let request = Request::Decline(Arc::clone(&self.holder), partition);
+            return env.services.send_share_request(&mut env.cx, from, self.id, request);
+        }
+        self.wakes.insert((from, partition));
+        if !self.unvisited.contains(&index) {
+            self.unvisited.push(index);
+        }
     }
 
     /// Ends the long poll. Partitions that have less than `min_bytes` get a last visit.
     fn set_due(&mut self) {
         if core::mem::take(&mut self.budget.min_bytes) > 1 {
-            for owner in &mut self.owners {
-                owner.needs_visit = true;
-            }
+            self.plan_visits();
         }
         self.is_due = true;
     }
@@ -530,13 +565,13 @@ impl DelayedShareFetch {
         }
 
         let authorize = |resource| cx.authorize(session, ApiKey::ShareFetch, AclOperation::Read, resource);
-        let is_group_denied = !self.owners.is_empty() && authorize(Resource::Group(&self.holder.group)).is_err();
-        for &(index, (topic_id, _)) in self.owners.iter().flat_map(|owner| owner.partitions.iter()) {
-            let topic = cx.metadata.image().topic_by_id(topic_id);
+        let is_fetching = self.entries.iter().any(|entry| entry.owner.is_some());
+        let is_group_denied = is_fetching && authorize(Resource::Group(&self.holder.group)).is_err();
+        for entry in self.entries.iter_mut().filter(|entry| entry.owner.is_some()) {
+            let topic = cx.metadata.image().topic_by_id(entry.partition.0);
             let denial = topic.and_then(|topic| authorize(Resource::Topic(topic.name())).err());
             // A denial of the group is not a partition's error. The next request reports it.
             if is_group_denied || denial.is_some() {
-                let entry = &mut self.entries[index];
                 entry.withhold_records(denial.unwrap_or(entry.error));
                 self.budget.records = 0;
                 self.is_due = true;
@@ -544,48 +579,55 @@ impl DelayedShareFetch {
         }
     }
 
-    /// Ends the request's registrations as waiting for records.
-    fn unwatch(&mut self, services: &mut Services, cx: &mut Context<'_>) {
-        for owner in &mut self.owners {
-            if core::mem::take(&mut owner.is_watching) {
-                services.send_share_request(cx, owner.shard, self.id, Request::Unwatch);
-            }
+    /// Declines the unanswered wake-ups, and has the session decline further ones.
+    fn stop_acquiring(&mut self, services: &mut Services, cx: &mut Context<'_>) {
+        services.share_sessions.end_fetch(&self.holder, self.id);
+        while let Some((owner, partition)) = self.wakes.pop_first() {
+            services.send_share_request(cx, owner, self.id, Request::Decline(Arc::clone(&self.holder), partition));
         }
     }
 
-    /// Counts the request once for each existing topic in it.
+    /// Counts the request's acknowledgements and failures once for each topic. The entries must be sorted.
     fn record_metrics(&self, services: &mut Services, cx: &Context<'_>) {
         for entries in self.entries.chunk_by(|a, b| a.partition.0 == b.partition.0) {
             let any = |is_counted: fn(&Entry) -> bool| u64::from(entries.iter().any(is_counted));
             let counts = ShareRequestCounts {
-                fetches: any(|it| it.is_fetched),
+                fetches: 0,
                 failed_fetches: any(|it| !it.error.is_none()),
                 acknowledgements: any(|it| it.has_acknowledgements),
                 failed_acknowledgements: any(|it| !it.acknowledge_error.is_none()),
             };
-            if let Some(topic) = cx.metadata.image().topic_by_id(entries[0].partition.0) {
-                services.share_requests.add(&counts);
-                services.share_topics.entry(topic.id()).or_default().add(&counts);
-            }
+            count_request(services, cx, entries[0].partition.0, &counts);
         }
     }
 
     /// Applies an owner's response to the visit in flight. `budget` is what the owner has left of it.
-    fn handle_acquired(&mut self, results: Vec<(usize, Result<Acquisition, ErrorCode>)>, budget: Budget) {
-        let owner = &mut self.owners[self.visiting.take().expect("a visit is in flight")];
-        owner.is_watching = budget.is_untouched;
+    fn handle_acquired(
+        &mut self,
+        services: &mut Services,
+        from: ShardId,
+        results: Vec<(usize, Result<Acquisition, ErrorCode>)>,
+        budget: Budget,
+    ) {
+        assert!(self.is_visiting, "a visit is in flight");
+        self.is_visiting = false;
 
         // `min_bytes` applies only until the first records are acquired.
         let min_bytes = if budget.is_untouched { self.budget.min_bytes } else { 0 };
         self.budget = Budget { min_bytes, ..budget };
 
-        // A partition is visited once after its first result, so that its ranges are ascending.
-        if !results.is_empty() {
-            owner.needs_visit = false;
-            self.is_due = true;
-        }
-
+        let mut active = services.share_sessions.active_mut(&self.holder, self.id);
         for (index, result) in results {
+            let partition = self.entries[index].partition;
+            self.wakes.remove(&(from, partition));
+            if result.as_ref().is_ok_and(|acquisition| acquisition.ranges.is_empty()) {
+                if let Some(active) = &mut active {
+                    active.remove(&partition);
+                }
+                continue;
+            }
+
+            self.is_due = true;
             match result {
                 Ok(acquisition) => {
                     self.record_bytes += acquisition.records.iter().map(|slice| slice.len()).sum::<usize>();
@@ -595,6 +637,7 @@ impl DelayedShareFetch {
                 Err(error) => self.entries[index].error = error,
             }
         }
+        self.unvisited.retain(|index| self.entries[*index].may_acquire());
     }
 
     /// `leaders` is parallel to the entries.
@@ -627,7 +670,7 @@ impl DelayedShareFetch {
 
 impl DelayedOperation for DelayedShareFetch {
     fn on_complete(mut self, services: &mut Services, cx: &mut Context<'_>) -> HandlerResult {
-        self.unwatch(services, cx);
+        self.stop_acquiring(services, cx);
         self.enforce_revocations(cx);
         for entry in &mut self.entries {
             if entry.acquisition.needs_confirmation && !entry.confirmation.is_none() {
@@ -636,6 +679,7 @@ impl DelayedOperation for DelayedShareFetch {
             }
         }
 
+        self.entries.sort_unstable_by_key(|entry| entry.partition);
         self.record_metrics(services, cx);
         self.entries.retain(|it| it.is_listed || !it.error.is_none() || !it.acquisition.ranges.is_empty());
         let acquisition_lock_timeout_ms = share::lock_duration_ms(&cx.for_coordinator(), &self.holder.group);
@@ -675,13 +719,13 @@ impl DelayedOperation for DelayedShareFetch {
     }
 
     fn on_cancel(mut self, env: &mut Env<'_>) {
-        self.unwatch(env.services, &mut env.cx);
+        self.stop_acquiring(env.services, &mut env.cx);
     }
 
     fn poll_read(&mut self, env: &mut Env<'_>, memory: ReadBudget) -> ReadStatus {
         self.enforce_revocations(&env.cx);
-        if self.visiting.is_none()
-            && let Some(index) = self.next_owner()
+        if !self.is_visiting
+            && let Some(owner) = self.next_owner()
         {
             match memory.grant(self.record_bytes > 0) {
                 None if self.budget.is_untouched => return ReadStatus::NeedsMemory,
@@ -691,13 +735,7 @@ impl DelayedOperation for DelayedShareFetch {
                     // As for a Fetch, `min_bytes` may take more than a fair part of the free memory.
                     let needed = (2 * self.budget.min_bytes as usize).min(memory.free_bytes());
                     self.budget.bytes = self.budget.bytes.min(bytes.max(needed));
-                    let owner = &mut self.owners[index];
-                    owner.needs_visit = false;
-                    owner.is_watching = true;
-                    self.visiting = Some(index);
-                    let request =
-                        Request::Acquire(Arc::clone(&self.holder), Arc::clone(&owner.partitions), self.budget);
-                    env.services.send_share_request(&mut env.cx, owner.shard, self.id, request);
+                    self.visit(env, owner);
                 }
             }
         }
@@ -707,7 +745,7 @@ impl DelayedOperation for DelayedShareFetch {
         }
 
         // Other requests must be woken in its place while it waits for confirmations.
-        self.unwatch(env.services, &mut env.cx);
+        self.stop_acquiring(env.services, &mut env.cx);
         self.budget.records = 0;
         if self.unconfirmed == 0 { ReadStatus::Complete } else { ReadStatus::Idle }
     }
@@ -729,16 +767,10 @@ pub(super) fn by_topic<'a, P, T>(
 }
 
 impl TryComplete<ShareReplied> for DelayedShareFetch {
-    fn try_complete(&mut self, _: &mut Env<'_>, ShareReplied(from, reply): ShareReplied) -> Status {
+    fn try_complete(&mut self, env: &mut Env<'_>, ShareReplied(from, reply): ShareReplied) -> Status {
         match reply {
-            Reply::Acquired(results, budget) => self.handle_acquired(results, budget),
-            // An outstanding visit replaces the wait that this ends.
-            Reply::Wake if self.is_due || self.visiting.is_some_and(|index| self.owners[index].shard == from) => {}
-            Reply::Wake => {
-                for owner in &mut self.owners {
-                    owner.needs_visit |= owner.shard == from;
-                }
-            }
+            Reply::Acquired(results, budget) => self.handle_acquired(env.services, from, results, budget),
+            Reply::Wake(_, partition) => self.handle_wake(env, from, partition),
             Reply::Confirmed(index, write, code) => {
                 self.unconfirmed -= 1;
                 match write {
@@ -767,9 +799,7 @@ impl TryComplete<Expired> for DelayedShareFetch {
 impl TryComplete<Interrupted> for DelayedShareFetch {
     /// Shutdown or a lack of memory: acquires nothing more.
     fn try_complete(&mut self, _: &mut Env<'_>, _: Interrupted) -> Status {
-        for owner in &mut self.owners {
-            owner.needs_visit = false;
-        }
+        self.unvisited.clear();
         self.is_due = true;
         Status::Poll(None)
     }

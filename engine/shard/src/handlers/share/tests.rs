@@ -4,6 +4,7 @@ mod administration;
 mod authorization;
 mod delivery;
 mod key_order;
+mod waiting;
 
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
