@@ -15,7 +15,7 @@ use core::fmt::Display;
 use bytes::{Buf, Bytes};
 use corelog_base::internal_topics::TRANSACTION_STATE_TOPIC;
 use corelog_base::io::{Action, ConnectId, LogLevel, Mark};
-use corelog_base::types::{ConnectionId, Instant, LeaderEpoch, METADATA_SHARD, Micros, Offset};
+use corelog_base::types::{ConnectionId, IdMap, Instant, LeaderEpoch, METADATA_SHARD, Micros, Offset};
 use corelog_metadata::BrokerList;
 use corelog_metadata::ids::{BrokerEpoch, BrokerId, PartitionIndex};
 use corelog_storage::log::partition_log::PartitionLog;
@@ -24,6 +24,7 @@ use corelog_wire::record_batch::RecordBatch;
 
 use crate::context::{LeaderShard, ReplicaContext};
 use crate::offsets::{end_of_epoch, high_watermark};
+use crate::poll_queue::PollQueue;
 use crate::protocol::{
     Ack, CREDIT_MAX, ENTRIES_MAX, ProtocolError, Request, Response, StreamId, Subscription, UPDATE_BYTES, Update,
     UpdateKind,
@@ -54,6 +55,15 @@ const NOT_ACCEPTED: u32 = u32::MAX;
 #[derive(Debug, Default)]
 pub(crate) struct Fetchers {
     fetchers: BTreeMap<LeaderShard, Fetcher>,
+    /// The leader of each connection, until the reactor has closed it.
+    connections: IdMap<ConnectionId, LeaderShard>,
+    queue: PollQueue<LeaderShard>,
+    /// The fetchers that may have updates to apply, in order of arrival.
+    receiving: Vec<LeaderShard>,
+    /// The number of fetchers with partitions.
+    active: usize,
+    /// The settings of the last poll. All fetchers are polled when they change.
+    settings: Option<RequestSettings>,
     shared: Shared,
 }
 
@@ -69,13 +79,15 @@ struct Shared {
 }
 
 /// The values that are the same for all requests of one poll.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct RequestSettings {
     broker_epoch: BrokerEpoch,
     /// Each session's share of the follower throttle, in bytes per second.
     throttle: Option<u64>,
     /// The bytes that each session may have outstanding.
     window: i64,
+    is_disk_low: bool,
+    producer_reserve_bits: Option<u8>,
 }
 
 /// Fetches all partitions that one shard of another broker leads.
@@ -163,6 +175,8 @@ impl Fetchers {
     /// Subscribes to a partition that has started following `leader`.
     pub(crate) fn add(&mut self, now: Instant, leader: LeaderShard, id: PartitionId) {
         let fetcher = self.fetchers.entry(leader).or_insert_with(|| Fetcher::new(now, leader));
+        self.active += usize::from(fetcher.partitions.is_empty());
+        self.queue.push(leader);
         fetcher.partitions.insert(id);
         if let Link::Connected(session) = &mut fetcher.link {
             session.to_subscribe.push(id);
@@ -179,6 +193,7 @@ impl Fetchers {
         for broker in others {
             let leader = LeaderShard { broker: broker.id, broker_epoch: broker.epoch, shard: METADATA_SHARD };
             self.fetchers.entry(leader).or_insert_with(|| Fetcher::new(cx.now.monotonic, leader)).is_probe = true;
+            self.queue.push(leader);
         }
     }
 
@@ -205,11 +220,13 @@ impl Fetchers {
     ) {
         let is_connecting = |fetcher: &&mut Fetcher| matches!(fetcher.link, Link::Connecting(id) if id == attempt);
         let fetcher = self.fetchers.values_mut().find(is_connecting).expect("a connecting fetcher is kept");
+        self.queue.push(fetcher.leader);
         let connection = match result {
             Ok(connection) => connection,
             Err(error) => return fetcher.disconnect(cx, LogLevel::Debug, error),
         };
 
+        self.connections.insert(connection, fetcher.leader);
         fetcher.link = Link::Connected(Session {
             connection,
             to_subscribe: fetcher.partitions.iter().copied().collect(),
@@ -227,14 +244,15 @@ impl Fetchers {
     }
 
     pub(crate) fn handle_closed(&mut self, cx: &mut ReplicaContext<'_>, connection: ConnectionId) {
-        if let Some(fetcher) = self.find(connection) {
+        if let Some(fetcher) = self.wake(connection) {
             fetcher.disconnect(cx, LogLevel::Debug, "the connection was closed");
         }
+        self.connections.remove(&connection);
     }
 
     /// Queues the updates of a response for [`Self::poll_appends`].
     pub(crate) fn handle_frame(&mut self, cx: &mut ReplicaContext<'_>, connection: ConnectionId, frame: &Bytes) {
-        let Some(fetcher) = self.find(connection) else { return };
+        let Some(fetcher) = self.wake(connection) else { return };
         let Link::Connected(session) = &mut fetcher.link else { return };
         session.received_at = cx.now.monotonic;
         fetcher.failures = 0;
@@ -265,6 +283,11 @@ impl Fetchers {
         if session.unused < -OVERDRAFT_MAX {
             fetcher.disconnect(cx, LogLevel::Warn, ProtocolError::CreditExceeded);
         }
+
+        let leader = fetcher.leader;
+        if !self.receiving.contains(&leader) {
+            self.receiving.push(leader);
+        }
     }
 
     /// Reports a follower's progress after its durable end or log start offset changed.
@@ -274,14 +297,20 @@ impl Fetchers {
         if let Some(Fetcher { link: Link::Connected(session), .. }) = self.fetchers.get_mut(&following.leader)
             && following.acknowledged != (cx.logs.durable_end_offset(id), cx.logs.log_start_offset(id))
         {
+            if session.to_acknowledge.is_empty() {
+                self.queue.push(following.leader);
+            }
             session.to_acknowledge.push(id);
         }
     }
 
     /// Appends received records while the log has capacity.
     pub(crate) fn poll_appends(&mut self, cx: &mut ReplicaContext<'_>, table: &mut ReplicaTable) {
-        for fetcher in self.fetchers.values_mut() {
-            let Link::Connected(session) = &mut fetcher.link else { continue };
+        self.receiving.retain(|leader| {
+            let Some(Fetcher { link: Link::Connected(session), .. }) = self.fetchers.get_mut(leader) else {
+                return false;
+            };
+            self.queue.push(*leader);
             while let Some((update, mut records)) = session.received.pop_front() {
                 let bytes = records.len();
                 let is_done = session.apply(cx, table, &mut self.shared, update, &mut records);
@@ -292,7 +321,8 @@ impl Fetchers {
                 }
                 session.outstanding -= UPDATE_BYTES + bytes as i64;
             }
-        }
+            !session.received.is_empty()
+        });
     }
 
     /// Connects, and sends subscriptions, acknowledgements and credit.
@@ -308,27 +338,45 @@ impl Fetchers {
         }
 
         // The sessions share the read memory, and those with throttled records share the throttle.
-        let active = self.fetchers.values().filter(|fetcher| !fetcher.partitions.is_empty()).count();
-        let window = (cx.config.memory.reads as i64 / active.max(1) as i64).clamp(CREDIT_MIN, CREDIT_MAX);
+        let window = (cx.config.memory.reads as i64 / self.active.max(1) as i64).clamp(CREDIT_MIN, CREDIT_MAX);
         let throttle = cx.config.replication.follower_throttle.map(|rate| {
             let is_throttled = |fetcher: &&Fetcher| fetcher.throttled_at.is_some_and(|at| now < at + THROTTLE_MEMORY);
             cx.per_shard(rate) / self.fetchers.values().filter(is_throttled).count().max(1) as u64
         });
-        let settings = RequestSettings { broker_epoch: epoch, throttle, window };
-        self.fetchers.retain(|_, fetcher| fetcher.poll(cx, table, &mut self.shared, settings));
+        let settings = RequestSettings {
+            broker_epoch: epoch,
+            throttle,
+            window,
+            is_disk_low: cx.logs.is_disk_low(),
+            producer_reserve_bits: cx.logs.producer_reserve().map(|it| (usize::BITS - it.leading_zeros()) as u8),
+        };
+        if self.settings.replace(settings) != Some(settings) {
+            self.queue.poll_all_by(Some(now));
+        }
+
+        self.queue.handle_timeout(now, self.fetchers.keys().copied());
+        while let Some(leader) = self.queue.pop() {
+            let Some(fetcher) = self.fetchers.get_mut(&leader) else { continue };
+            let was_active = !fetcher.partitions.is_empty();
+            let is_needed = fetcher.poll(cx, table, &mut self.shared, settings);
+            self.active -= usize::from(was_active && fetcher.partitions.is_empty());
+            if is_needed {
+                self.queue.poll_all_by(fetcher.next_deadline());
+            } else {
+                self.fetchers.remove(&leader);
+            }
+        }
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let deadline = |fetcher: &Fetcher| match &fetcher.link {
-            Link::Disconnected { retry_at } => Some(*retry_at),
-            Link::Connecting(_) => None,
-            Link::Connected(session) => Some(session.ping_at),
-        };
-        self.fetchers.values().filter_map(deadline).chain(self.shared.retries.first().map(|(at, _)| *at)).min()
+        Instant::earliest([self.queue.next_deadline(), self.shared.retries.first().map(|(at, _)| *at)])
     }
 
-    fn find(&mut self, id: ConnectionId) -> Option<&mut Fetcher> {
-        self.fetchers.values_mut().find(|it| matches!(&it.link, Link::Connected(session) if session.connection == id))
+    /// Returns the fetcher that uses a connection, and has it polled.
+    fn wake(&mut self, id: ConnectionId) -> Option<&mut Fetcher> {
+        let fetcher = self.fetchers.get_mut(self.connections.get(&id)?)?;
+        self.queue.push(fetcher.leader);
+        matches!(&fetcher.link, Link::Connected(session) if session.connection == id).then_some(fetcher)
     }
 }
 
@@ -346,6 +394,14 @@ impl Fetcher {
         }
     }
 
+    fn next_deadline(&self) -> Option<Instant> {
+        match &self.link {
+            Link::Disconnected { retry_at } => Some(*retry_at),
+            Link::Connecting(_) => None,
+            Link::Connected(session) => Some(session.ping_at),
+        }
+    }
+
     /// Connects, checks the connection, and sends requests. Returns whether the fetcher is still needed.
     fn poll(
         &mut self,
@@ -355,11 +411,7 @@ impl Fetcher {
         settings: RequestSettings,
     ) -> bool {
         let now = cx.now.monotonic;
-        let is_due = match &self.link {
-            Link::Disconnected { retry_at } => *retry_at <= now,
-            Link::Connecting(_) => false,
-            Link::Connected(session) => session.ping_at <= now,
-        };
+        let is_due = self.next_deadline().is_some_and(|at| at <= now);
         if is_due && !self.has_partitions(table) && !self.is_probe {
             self.disconnect(cx, LogLevel::Debug, "no partition is left");
             return false;
@@ -426,12 +478,10 @@ impl Session {
         table: &mut ReplicaTable,
         shared: &mut Shared,
         leader: LeaderShard,
-        RequestSettings { broker_epoch, throttle, window }: RequestSettings,
+        RequestSettings { broker_epoch, throttle, window, is_disk_low, producer_reserve_bits }: RequestSettings,
     ) -> Option<Request> {
         let credit = (window - self.outstanding).max(0);
         let is_ping = self.ping_at <= cx.now.monotonic;
-        let is_disk_low = cx.logs.is_disk_low();
-        let producer_reserve_bits = cx.logs.producer_reserve().map(|it| (usize::BITS - it.leading_zeros()) as u8);
 
         // A little credit is not worth a request of its own.
         let has_entries =

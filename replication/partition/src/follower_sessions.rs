@@ -25,6 +25,7 @@ use corelog_wire::record_batch::import::empty_batch;
 use crate::context::ReplicaContext;
 use crate::leader::{Follower, Stream, SyncState};
 use crate::offsets::high_watermark;
+use crate::poll_queue::PollQueue;
 use crate::protocol::{
     Ack, CREDIT_MAX, ProtocolError, Request, Response, StreamId, Subscription, UPDATE_BYTES, Update, UpdateKind,
     next_offset,
@@ -48,6 +49,7 @@ const SILENCE_MAX: Micros = Micros::from_secs(2);
 #[derive(Debug, Default)]
 pub(crate) struct FollowerSessions {
     sessions: BTreeMap<ConnectionId, Session>,
+    queue: PollQueue<ConnectionId>,
     /// The transfers that wait for the disk.
     reads: BTreeMap<ReadId, Transfer>,
     /// This shard's share of `leader.replication.throttled.rate`.
@@ -149,6 +151,14 @@ impl FollowerSessions {
             expires_at: cx.now.monotonic + SESSION_TIMEOUT,
         };
         self.sessions.insert(connection, session);
+        self.queue.push(connection);
+    }
+
+    /// Has the timeouts of all sessions reviewed, because that of a demoted follower is shorter.
+    pub(crate) fn handle_demotions(&mut self) {
+        for connection in self.sessions.keys() {
+            self.queue.push(*connection);
+        }
     }
 
     pub(crate) fn contains(&self, connection: ConnectionId) -> bool {
@@ -196,6 +206,7 @@ impl FollowerSessions {
         frame: &Bytes,
     ) {
         let Some(session) = self.sessions.get_mut(&connection) else { return };
+        self.queue.push(connection);
         let was_disk_low = session.is_disk_low;
         if let Err(error) = Request::decode(frame).and_then(|request| session.handle_request(cx, table, &request)) {
             cx.log(LogLevel::Warn, format!("closing the replication session of node {}: {error}", session.follower));
@@ -218,8 +229,12 @@ impl FollowerSessions {
             let session = self.sessions.get_mut(&stream.session).expect("streams end with their session");
             if stream.next < log.log_end() {
                 session.schedule(stream);
+                self.queue.push(stream.session);
             } else if !stream.is_deferred && stream.sent != (high_watermark(log), log.log_start()) {
                 stream.is_deferred = true;
+                if session.offset_updates.due.is_none() {
+                    self.queue.push(stream.session);
+                }
                 session.offset_updates.push(stream.id, now + OFFSET_UPDATE_DELAY);
             }
         }
@@ -236,6 +251,7 @@ impl FollowerSessions {
         let Some(transfer) = self.reads.remove(&read) else { return };
         let records = result.as_ref().ok().cloned();
         if let Some(session) = self.sessions.get_mut(&transfer.session) {
+            self.queue.push(transfer.session);
             let bytes = session.finish_transfer(cx, table, &mut self.throttle, transfer, records);
             self.sent.add(transfer, bytes);
         }
@@ -245,7 +261,9 @@ impl FollowerSessions {
     pub(crate) fn poll(&mut self, cx: &mut ReplicaContext<'_>, table: &mut ReplicaTable) {
         let now = cx.now.monotonic;
         let mut expired = None;
-        for session in self.sessions.values_mut() {
+        self.queue.handle_timeout(now, self.sessions.keys().copied());
+        while let Some(connection) = self.queue.pop() {
+            let Some(session) = self.sessions.get_mut(&connection) else { continue };
             session.release_deferred(now, table);
             let mut pool = None;
             while session.credit > 0
@@ -278,6 +296,11 @@ impl FollowerSessions {
             if session.expires_at <= now {
                 expired = Some(session.connection);
             }
+            self.queue.poll_all_by(Instant::earliest([
+                Some(session.expires_at),
+                session.throttled.due,
+                session.offset_updates.due,
+            ]));
         }
 
         // Any other expired session makes the next poll due at once.
@@ -288,9 +311,7 @@ impl FollowerSessions {
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
-        let deadlines =
-            |session: &Session| [Some(session.expires_at), session.throttled.due, session.offset_updates.due];
-        self.sessions.values().flat_map(deadlines).flatten().min()
+        self.queue.next_deadline()
     }
 }
 

@@ -19,6 +19,7 @@ mod log_reports;
 mod low_disk;
 mod offsets;
 pub mod partitioner_changes;
+mod poll_queue;
 mod protocol;
 mod replica;
 pub mod replica_manager;

@@ -170,6 +170,7 @@ impl Replicas {
     /// Learns which brokers are demoted. Call this before the replicas are reconciled with the same metadata.
     pub fn update_demotions(&mut self, image: &MetadataImage) {
         self.table.avoided.demoted = image.demoted_brokers();
+        self.sessions.handle_demotions();
     }
 
     /// Returns whether the controller has demoted `broker`.
