@@ -1,5 +1,8 @@
 //! Lock-free buffer pool and node-wide memory budget for request frames above 16 KiB.
 //!
+//! Each reactor has its own cache, to which its buffers return. Cached buffers stay charged, so a steady load writes to
+//! nothing that all cores share.
+//!
 //! Invariants:
 //! - Buffers in use plus cached buffers never exceed the budget, except for a frame in the reserve that is larger than
 //!   half of it. A buffer counts until its last reference is dropped.
@@ -29,7 +32,7 @@ pub(crate) const INITIAL_BUFFER_BYTES_MAX: usize = 4 * ORDINARY_BYTES;
 const CLASS_BYTES_MIN: usize = 32 * 1024;
 /// Number of size classes: two per doubling, up to [`ORDINARY_BYTES`].
 const CLASSES: usize = 12;
-/// Cached buffers per size class.
+/// Cached buffers per size class and reactor.
 const CACHED_MAX: usize = 64;
 
 const _: () = assert!(CHUNK_BYTES <= CLASS_BYTES_MIN && INITIAL_BUFFER_BYTES >= CLASS_BYTES_MIN);
@@ -45,21 +48,33 @@ enum BudgetClass {
 
 /// One reactor's handle to the pool.
 pub(crate) struct FrameMemory {
-    pool: Arc<BufferPool>,
-    /// This reactor's index in the pool.
-    reactor: usize,
+    home: Arc<Home>,
     reserve_bytes: usize,
+}
+
+/// A reactor's place in the pool. Buffers refer to this, so that each reactor has its own reference count.
+#[repr(align(64))]
+struct Home {
+    pool: Arc<BufferPool>,
+    reactor: usize,
 }
 
 struct BufferPool {
     /// The general budget in bytes, excluding the reserve.
     limit: usize,
     usage: Usage,
-    /// Bytes cached in `classes`.
-    cached: AtomicUsize,
-    classes: [[Slot<AlignedBuf>; CACHED_MAX]; CLASSES],
     reserve_in_use: AtomicBool,
+    /// Indexed by reactor, like `reactors`.
+    caches: Vec<Cache>,
     reactors: Vec<WaitState>,
+}
+
+/// The free buffers of one reactor.
+#[repr(align(64))]
+struct Cache {
+    /// At least the bytes in `classes`.
+    bytes: AtomicUsize,
+    classes: [[Slot<AlignedBuf>; CACHED_MAX]; CLASSES],
 }
 
 /// Total and large-buffer usage in units of [`ALIGN`], packed into one atomic so that they change together.
@@ -80,7 +95,7 @@ struct WaitState {
 pub(crate) struct FrameBuffer {
     memory: Option<Box<AlignedBuf>>,
     budget_class: BudgetClass,
-    pool: Arc<BufferPool>,
+    home: Arc<Home>,
 }
 
 impl FrameMemory {
@@ -99,12 +114,13 @@ impl FrameMemory {
         let pool = Arc::new(BufferPool {
             limit: (budget - reserve_bytes.min(budget / 2)).max(ORDINARY_BYTES),
             usage: Usage::default(),
-            cached: AtomicUsize::new(0),
-            classes: std::array::from_fn(|_| std::array::from_fn(|_| Slot::default())),
+            caches: notifiers.iter().map(|_| Cache::new()).collect(),
             reserve_in_use: AtomicBool::new(false),
             reactors: notifiers.into_iter().map(wait_state).collect(),
         });
-        (0..pool.reactors.len()).map(|reactor| Self { pool: Arc::clone(&pool), reactor, reserve_bytes }).collect()
+        (0..pool.reactors.len())
+            .map(|reactor| Self { home: Arc::new(Home { pool: Arc::clone(&pool), reactor }), reserve_bytes })
+            .collect()
     }
 
     /// The largest frame that can be received.
@@ -114,33 +130,43 @@ impl FrameMemory {
 
     /// Whether memory was freed since the last call while this reactor had waiters.
     pub(crate) fn freed(&self) -> bool {
-        self.pool.reactors[self.reactor].freed.swap(false, Ordering::Acquire)
+        // The flags of several reactors share a cache line, so the usual case only reads.
+        let freed = &self.home.pool.reactors[self.home.reactor].freed;
+        freed.load(Ordering::Relaxed) && freed.swap(false, Ordering::Acquire)
     }
 
     /// Sets whether this reactor has waiters. Retry the allocation afterwards, because earlier frees are not reported.
     pub(crate) fn set_waiting(&self, has_waiters: bool) {
-        self.pool.reactors[self.reactor].has_waiters.store(has_waiters, Ordering::Relaxed);
+        self.home.pool.reactors[self.home.reactor].has_waiters.store(has_waiters, Ordering::Relaxed);
         // Either the retry sees the freed memory, or the freeing thread sees the flag.
         fence(Ordering::SeqCst);
     }
 
     /// Bytes in use by all reactors, excluding the reserve.
     pub(crate) fn in_use(&self) -> usize {
-        self.pool.usage.all().saturating_sub(self.pool.cached.load(Ordering::Relaxed))
+        let cached = self.home.pool.caches.iter().map(|cache| cache.bytes.load(Ordering::Relaxed)).sum();
+        self.home.pool.usage.all().saturating_sub(cached)
     }
 
     /// Allocates at least `capacity` bytes if the budget allows.
     pub(crate) fn allocate(&self, capacity: usize) -> Option<FrameBuffer> {
-        let pool = &self.pool;
-        let in_use = |memory, budget_class| FrameBuffer { memory: Some(memory), budget_class, pool: Arc::clone(pool) };
+        let pool = &self.home.pool;
+        let in_use =
+            |memory, budget_class| FrameBuffer { memory: Some(memory), budget_class, home: Arc::clone(&self.home) };
         let class = class_of(capacity);
-        if let Some(memory) = class.and_then(|class| pool.take(class)) {
+        if let Some(memory) = class.and_then(|class| pool.caches[self.home.reactor].take(class)) {
             return Some(in_use(memory, BudgetClass::Ordinary));
         }
         let size = class.map_or(capacity.next_multiple_of(ALIGN), class_bytes);
         let budget_class = if class.is_some() { BudgetClass::Ordinary } else { BudgetClass::Large };
-        if !pool.charge(size, budget_class) {
-            return None;
+        if !pool.usage.add(size, budget_class, pool.limit) {
+            // Taking over another reactor's buffer is cheaper than evicting one.
+            if let Some(memory) = class.and_then(|class| pool.take_from_any(class)) {
+                return Some(in_use(memory, BudgetClass::Ordinary));
+            }
+            if !pool.charge(size, budget_class) {
+                return None;
+            }
         }
         let memory = AlignedBuf::with_capacity(size);
         assert_eq!(memory.capacity(), size);
@@ -154,11 +180,11 @@ impl FrameMemory {
             "a frame of {capacity} bytes exceeds the reserve of {}",
             self.reserve_bytes
         );
-        if self.pool.reserve_in_use.swap(true, Ordering::Acquire) {
+        if self.home.pool.reserve_in_use.swap(true, Ordering::Acquire) {
             return None;
         }
         let memory = Some(Box::new(AlignedBuf::with_capacity(capacity)));
-        Some(FrameBuffer { memory, budget_class: BudgetClass::Reserve, pool: Arc::clone(&self.pool) })
+        Some(FrameBuffer { memory, budget_class: BudgetClass::Reserve, home: Arc::clone(&self.home) })
     }
 }
 
@@ -198,7 +224,7 @@ impl Usage {
 }
 
 impl BufferPool {
-    /// Charges `size` bytes, evicting cached buffers as needed, largest first.
+    /// Charges `size` bytes, evicting any reactor's cached buffers as needed, largest first.
     fn charge(&self, size: usize, budget_class: BudgetClass) -> bool {
         let mut has_freed = false;
         let is_reserved = loop {
@@ -211,7 +237,7 @@ impl BufferPool {
                 break false;
             }
 
-            let cached = (0..CLASSES).rev().find_map(|class| self.take(class));
+            let cached = (0..CLASSES).rev().find_map(|class| self.take_from_any(class));
             let Some(memory) = cached else { break false };
             let freed = memory.capacity();
             drop(memory);
@@ -225,29 +251,8 @@ impl BufferPool {
         is_reserved
     }
 
-    /// Takes a cached buffer, which remains charged.
-    fn take(&self, class: usize) -> Option<Box<AlignedBuf>> {
-        let memory = self.classes[class].iter().filter(|slot| !slot.is_empty()).find_map(Slot::take)?;
-        self.cached.fetch_sub(memory.capacity(), Ordering::Relaxed);
-        Some(memory)
-    }
-
-    /// Caches a buffer. Returns a buffer if the cache is full.
-    fn cache(&self, class: usize, memory: Box<AlignedBuf>) -> Option<Box<AlignedBuf>> {
-        let size = memory.capacity();
-        self.cached.fetch_add(size, Ordering::Relaxed);
-        let mut left = Some(memory);
-        let mut free = self.classes[class].iter().filter(|slot| slot.is_empty());
-        while left.is_some()
-            && let Some(slot) = free.next()
-        {
-            // If another thread filled the slot first, continue with its buffer.
-            left = slot.replace(left);
-        }
-        if left.is_some() {
-            self.cached.fetch_sub(size, Ordering::Relaxed);
-        }
-        left
+    fn take_from_any(&self, class: usize) -> Option<Box<AlignedBuf>> {
+        self.caches.iter().filter(|cache| cache.bytes.load(Ordering::Relaxed) > 0).find_map(|cache| cache.take(class))
     }
 
     /// Notifies the reactors that have waiters.
@@ -260,6 +265,37 @@ impl BufferPool {
                 notifier.notify();
             }
         }
+    }
+}
+
+impl Cache {
+    fn new() -> Self {
+        Self { bytes: AtomicUsize::new(0), classes: std::array::from_fn(|_| std::array::from_fn(|_| Slot::default())) }
+    }
+
+    /// Takes a cached buffer, which remains charged.
+    fn take(&self, class: usize) -> Option<Box<AlignedBuf>> {
+        let memory = self.classes[class].iter().filter(|slot| !slot.is_empty()).find_map(Slot::take)?;
+        self.bytes.fetch_sub(memory.capacity(), Ordering::Relaxed);
+        Some(memory)
+    }
+
+    /// Caches a buffer. Returns a buffer if the cache is full.
+    fn put(&self, class: usize, memory: Box<AlignedBuf>) -> Option<Box<AlignedBuf>> {
+        let size = memory.capacity();
+        self.bytes.fetch_add(size, Ordering::Relaxed);
+        let mut left = Some(memory);
+        let mut free = self.classes[class].iter().filter(|slot| slot.is_empty());
+        while left.is_some()
+            && let Some(slot) = free.next()
+        {
+            // If another thread filled the slot first, continue with its buffer.
+            left = slot.replace(left);
+        }
+        if left.is_some() {
+            self.bytes.fetch_sub(size, Ordering::Relaxed);
+        }
+        left
     }
 }
 
@@ -304,21 +340,21 @@ impl Drop for FrameBuffer {
             // Not cached, because the cache is charged to the general budget.
             BudgetClass::Reserve => {
                 drop(memory);
-                self.pool.reserve_in_use.store(false, Ordering::Release);
+                self.home.pool.reserve_in_use.store(false, Ordering::Release);
             }
             BudgetClass::Large => {
                 drop(memory);
-                self.pool.usage.subtract(size, BudgetClass::Large);
+                self.home.pool.usage.subtract(size, BudgetClass::Large);
             }
             BudgetClass::Ordinary => {
                 memory.clear();
                 let class = class_of(size).expect("ordinary buffers have a class");
-                if self.pool.cache(class, memory).is_some() {
-                    self.pool.usage.subtract(size, BudgetClass::Ordinary);
+                if self.home.pool.caches[self.home.reactor].put(class, memory).is_some() {
+                    self.home.pool.usage.subtract(size, BudgetClass::Ordinary);
                 }
             }
         }
-        self.pool.notify_waiters();
+        self.home.pool.notify_waiters();
     }
 }
 
@@ -369,6 +405,18 @@ mod tests {
     }
 
     #[test]
+    fn each_reactor_reuses_its_own_buffers() {
+        let reactors = FrameMemory::shared(64 * MIB, 2 * MIB, vec![None; 3]);
+        let addresses = || {
+            let fill = |reactor: &FrameMemory| [(); CACHED_MAX].map(|()| reactor.allocate(CLASS_BYTES_MIN).unwrap());
+            let buffers: Vec<_> = reactors.iter().flat_map(fill).collect();
+            buffers.iter().map(|buffer| buffer.as_ptr()).collect::<Vec<_>>()
+        };
+        assert_eq!(addresses(), addresses());
+        assert_eq!(reactors[0].home.pool.usage.all(), 3 * CACHED_MAX * CLASS_BYTES_MIN, "none was freed");
+    }
+
+    #[test]
     fn free_notifies_waiting_reactors() {
         let notifiers: Vec<_> = (0..3).map(|_| Arc::new(Notifier::new().unwrap())).collect();
         let reactors = FrameMemory::shared(8 * MIB, 2 * MIB, notifiers.iter().cloned().map(Some).collect());
@@ -391,9 +439,9 @@ mod tests {
         let small: Vec<_> = std::iter::from_fn(|| memory.allocate(INITIAL_BUFFER_BYTES)).collect();
         assert_eq!(small.len(), 8 * MIB / INITIAL_BUFFER_BYTES);
         drop(small);
-        assert_eq!((memory.in_use(), memory.pool.usage.all()), (0, CACHED_MAX * INITIAL_BUFFER_BYTES));
+        assert_eq!((memory.in_use(), memory.home.pool.usage.all()), (0, CACHED_MAX * INITIAL_BUFFER_BYTES));
         let larger: Vec<_> = std::iter::from_fn(|| memory.allocate(MIB)).collect();
-        assert_eq!((larger.len(), memory.pool.usage.all()), (8, 8 * MIB));
+        assert_eq!((larger.len(), memory.home.pool.usage.all()), (8, 8 * MIB));
     }
 
     #[test]
@@ -405,7 +453,7 @@ mod tests {
                     let mut in_use = std::collections::VecDeque::new();
                     for round in 0..20_000 {
                         in_use.extend(reactor.allocate((round * seed * 40_009) % (2 * MIB) + 1));
-                        assert!(reactor.pool.usage.all() <= reactor.pool.limit);
+                        assert!(reactor.home.pool.usage.all() <= reactor.home.pool.limit);
                         if in_use.len() > 3 || round % 3 == 0 {
                             in_use.pop_front();
                         }
@@ -430,7 +478,7 @@ mod tests {
     #[test]
     fn reserve_serves_one_frame_at_a_time() {
         let memory = FrameMemory::new(8 * MIB, 100 * MIB);
-        assert_eq!((memory.frame_bytes_max(), memory.pool.limit), (100 * MIB, 4 * MIB));
+        assert_eq!((memory.frame_bytes_max(), memory.home.pool.limit), (100 * MIB, 4 * MIB));
         let reserved = memory.allocate_reserve(10 * MIB).unwrap();
         assert!(memory.allocate_reserve(1).is_none());
         drop(reserved);
