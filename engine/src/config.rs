@@ -34,9 +34,12 @@ pub const PEER_SECRET_KEY: &str = "corelog.peer.secret";
 /// The environment variable that overrides [`PEER_SECRET_KEY`].
 pub const PEER_SECRET_VARIABLE: &str = "CORELOG_PEER_SECRET";
 
-/// Bounds of the default memory budget, in bytes.
-const DEFAULT_MEMORY_MAX: u64 = 4 << 30;
+/// Bounds of the default memory budget, in bytes. Caches, reads and replication credit are divided among the shards, so the
+/// upper bound grows with the cores.
+const DEFAULT_MEMORY_PER_CORE_MAX: u64 = 1 << 30;
 const DEFAULT_MEMORY_MIN: u64 = 256 << 20;
+/// A machine with fewer cores has the upper bound of one with this many.
+const DEFAULT_MEMORY_CORES_MIN: u64 = 4;
 
 /// Memory that does not depend on the budget, in bytes: the process, its sockets, and the state of about 4,000 busy partitions.
 const MEMORY_OVERHEAD: u64 = 192 << 20;
@@ -115,7 +118,7 @@ pub fn load(file: Option<&Path>, settings: &[(String, String)], replaced: &[&str
 /// Loads `file` and the `KAFKA_*` variables, skipping the keys in `replaced`, and applies `settings` on top. Also returns
 /// the names of the unknown settings that were skipped, with suggestions.
 ///
-/// The memory budget defaults to a quarter of [`machine_memory`], at most 4 GiB, and at most [`budget_max`].
+/// The memory budget defaults to a quarter of [`machine_memory`], within [`budget_max`]. Beyond 4 GiB, it has at most 1 GiB per core.
 ///
 /// # Errors
 /// Fails if a file is unreadable or a value is invalid, and for an unknown key that is in `settings`, starts with
@@ -161,7 +164,8 @@ pub fn load_with_environment(
     if config.values.explicit(MEMORY_KEY).is_none()
         && let Some(machine) = machine_memory()
     {
-        let memory = (machine / 4).clamp(DEFAULT_MEMORY_MIN, DEFAULT_MEMORY_MAX).min(budget_max(machine));
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        let memory = default_memory(machine, cores as u64);
         config.set(MEMORY_KEY, &memory.to_string()).map_err(LoadError::Setting)?;
     }
     let has_data = |dir: &str| superblock::PATHS.iter().any(|name| Path::new(dir).join(name).exists());
@@ -266,6 +270,12 @@ pub fn host_name() -> std::io::Result<String> {
 /// Decodes UTF-8, falling back to ISO-8859-1, which Java uses for properties files.
 fn decode(bytes: Vec<u8>) -> String {
     String::from_utf8(bytes).unwrap_or_else(|error| error.into_bytes().into_iter().map(char::from).collect())
+}
+
+/// Returns the default memory budget of a machine, in bytes.
+fn default_memory(machine_bytes: u64, cores: u64) -> u64 {
+    let bytes_max = cores.max(DEFAULT_MEMORY_CORES_MIN) * DEFAULT_MEMORY_PER_CORE_MAX;
+    (machine_bytes / 4).clamp(DEFAULT_MEMORY_MIN, bytes_max).min(budget_max(machine_bytes))
 }
 
 /// Returns the largest memory budget with which the process stays within `limit` bytes.
@@ -572,10 +582,17 @@ mod tests {
     }
 
     #[test]
+    fn default_memory_grows_with_the_cores() {
+        for (machine_gib, cores, budget_gib) in [(8, 2, 2), (128, 2, 4), (128, 8, 8), (128, 32, 32), (64, 32, 16)] {
+            assert_eq!(default_memory(machine_gib << 30, cores), budget_gib << 30);
+        }
+    }
+
+    #[test]
     fn memory_defaults_from_machine() {
         assert!(machine_memory().is_some_and(|bytes| bytes >= MEMORY_BYTES_MIN));
         let config = load(None, &[], &[]).unwrap();
-        assert!((DEFAULT_MEMORY_MIN..=DEFAULT_MEMORY_MAX).contains(&config.memory.total));
+        assert!((DEFAULT_MEMORY_MIN..=machine_memory().unwrap() / 2).contains(&config.memory.total));
         let config = load(None, &[(MEMORY_KEY.into(), "123456789".into())], &[]).unwrap();
         assert_eq!(config.memory.total, 123_456_789);
     }

@@ -66,7 +66,7 @@ pub(crate) struct Start {
     /// I/O backend: auto, io-uring or epoll. `auto` falls back to epoll where io_uring is unavailable
     #[arg(long, value_name = "BACKEND", env = BACKEND_VARIABLE, default_value = "auto")]
     io_backend: BackendChoice,
-    /// Memory budget, such as 512MiB or 2G [default: a quarter of system memory, at most 4G]
+    /// Memory budget, such as 512MiB or 2G [default: a quarter of system memory; above 4G, at most 1G per core]
     #[arg(long, value_name = "SIZE", value_parser = size::parse)]
     memory: Option<u64>,
     /// Address for the web console, /metrics (Prometheus) and probes such as /readyz; port 0 picks a free port, `off` disables them
