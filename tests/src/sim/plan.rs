@@ -20,6 +20,7 @@ mod producers;
 mod queues;
 mod scenarios;
 mod schedules;
+mod stalled_shard;
 mod steady;
 mod tiering;
 mod transactions;

@@ -19,6 +19,7 @@ mod overload;
 mod peers;
 mod probe;
 mod sasl;
+mod stalled_shard;
 mod store;
 
 use std::cmp::Ordering;
@@ -316,6 +317,9 @@ impl World {
         self.enable_disk_faults();
         if self.plan.scenario == Some(Scenario::SickNode) {
             self.run_beside_sick_node();
+        }
+        if self.plan.scenario == Some(Scenario::StalledShard) {
+            self.run_beside_stalled_shard();
         }
         if self.plan.scenario == Some(Scenario::LimitedDisk) {
             self.warm_up_io_scheduling();

@@ -90,7 +90,7 @@ fn crash(random: &mut Random, trigger: Trigger) -> Fault {
 }
 
 /// Returns a producer with `burst` records of about 140 bytes at a time.
-fn producer(topic: &str, interval_ms: u64, burst: Range<usize>) -> ClientPlan {
+pub(super) fn producer(topic: &str, interval_ms: u64, burst: Range<usize>) -> ClientPlan {
     let plan = ProducerPlan {
         topic: topic.to_owned(),
         interval: Duration::from_millis(interval_ms),

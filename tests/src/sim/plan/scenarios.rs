@@ -67,6 +67,8 @@ pub enum Scenario {
     Backlog,
     /// The load and the stalls of a disk rise and fall, so that a backlog begins and ends, and the node crashes
     Overload,
+    /// One shard stops under load, and the producers that do not use it go on
+    StalledShard,
     /// Replicas move between the log directories of one node with random faults, and some are offline between its runs
     LogDirs,
     /// Tiered topics, with random faults of the nodes and of the object store
@@ -119,7 +121,7 @@ impl Scenario {
             | Self::Backlog
             | Self::Tiering
             | Self::Schedules => &[Nodes::Several, Nodes::One],
-            Self::LimitedDisk | Self::Overload | Self::LogDirs | Self::Copies => &[Nodes::One],
+            Self::LimitedDisk | Self::Overload | Self::StalledShard | Self::LogDirs | Self::Copies => &[Nodes::One],
             _ => &[Nodes::Several],
         }
     }
@@ -154,6 +156,7 @@ impl Scenario {
             | Self::AllSlow
             | Self::Balancer
             | Self::Overload
+            | Self::StalledShard
             | Self::LogDirs => return None,
             Self::IsolatedLeader => {
                 vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
@@ -237,6 +240,7 @@ impl Plan {
         let Some(faults) = scenario.faults() else {
             let plan = match scenario {
                 Scenario::Overload => Self::overload(seed),
+                Scenario::StalledShard => Self::stalled_shard(seed),
                 Scenario::PlannedMoves => Self::planned_moves(seed),
                 Scenario::SickNode => Self::sick_node(seed),
                 Scenario::AllSlow => Self::all_slow(seed),

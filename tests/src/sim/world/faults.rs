@@ -124,7 +124,7 @@ impl World {
         self.schedule_at(until_us, SimEvent::SpaceRestored { node });
     }
 
-    fn stall_core(&mut self, node: usize, core: usize, until: u64) {
+    pub(super) fn stall_core(&mut self, node: usize, core: usize, until: u64) {
         let this = &mut self.nodes[node].process.as_mut().expect("process is running").cores[core];
         this.stalled_until = until;
         this.poll_timer.cancel();
