@@ -54,10 +54,6 @@ rows:
       - ${limit}
       - measure producer ${${client}}
 
-  - name: light-${shards}
-    each: { shards: [1, 8, 32] }
-    with: { partitions: 128, rate: 200, lead-in: 5, load: "${bench} --rate ${rate} --subscriptions 3 --consumers 2" }
-
   # `bench run` should cause the counts and the CPU time that the Java client does, within 20%. The rates are low, because a JVM
   # that is short of CPU time sends fewer and larger requests.
   - name: keyless-${client}

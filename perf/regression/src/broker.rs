@@ -21,7 +21,7 @@ use corelog_wire::message::Request;
 use crate::Result;
 
 /// Kept small for fast startup.
-const MEMORY_BYTES: u64 = 64 << 20;
+pub(crate) const MEMORY_BYTES: u64 = 64 << 20;
 const BLOCK_BYTES: usize = 4096;
 pub(crate) const DISK_BYTES: u64 = 1 << 40;
 

@@ -1,9 +1,10 @@
-//! Deterministic two-node cluster without I/O. One node can run alone, so that benchmarks count leader and follower
+//! Deterministic cluster without I/O. One node can run alone, so that benchmarks count leader and follower
 //! separately.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use corelog_base::config::MemoryBudget;
 use corelog_base::io::{Action, PEER_VERSION_MAX, PeerIdentity, PeerTarget, Pieces};
 use corelog_base::types::{ConnectionId, Now, ShardId};
 use corelog_metadata::ids::{BrokerId, DirectoryId};
@@ -11,15 +12,27 @@ use corelog_shard::node::Machine;
 use corelog_shard::recovery::{StartOptions, start_node};
 use corelog_shard::shard::Event;
 
-use crate::broker::{DISK_BYTES, NullDisk, START, concat, config, opened, options};
+use crate::broker::{DISK_BYTES, MEMORY_BYTES, NullDisk, START, concat, config, opened, options};
 
 const STEP_MS: u64 = 10;
 const STEPS_MAX: usize = 6_000;
 
-/// Nodes 1 and 2, with one shard each. A node's id is also its peer port.
+/// The traffic within a cluster.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counts {
+    /// Messages within nodes.
+    pub messages: usize,
+    /// Frames between nodes.
+    pub peer_frames: usize,
+}
+
+/// Nodes with ids from 1 on. A node's id is also its peer port.
 pub struct Cluster {
-    /// The shard and the control plane of each node in turn, with their pending events.
+    /// The traffic so far.
+    pub counts: Counts,
+    /// The shards and the control plane of each node in turn, with their pending events.
     machines: Vec<(Machine, Vec<Event>)>,
+    machines_per_node: usize,
     now: Now,
     actions: Vec<Action>,
     /// The far end of each peer connection, and its machine.
@@ -32,16 +45,33 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts both nodes and waits until they serve clients.
+    /// Starts two nodes with one shard each, and waits until they serve clients.
     ///
     /// # Panics
     /// If a node does not start.
     #[must_use]
     pub fn start() -> Self {
+        Self::with_shards(2, 1, MEMORY_BYTES)
+    }
+
+    fn with_shards(nodes: u8, shards: u16, shard_memory_bytes: u64) -> Self {
         let (machines, actions, links, sent, responses) = Default::default();
-        let mut cluster = Self { machines, now: START, actions, links, sent, responses, connections: 0, ready: 0 };
-        for node in 1..=2 {
+        let mut cluster = Self {
+            counts: Counts::default(),
+            machines,
+            machines_per_node: usize::from(shards) + 1,
+            now: START,
+            actions,
+            links,
+            sent,
+            responses,
+            connections: 0,
+            ready: 0,
+        };
+        for node in 1..=nodes {
             let mut config = config();
+            config.memory = MemoryBudget::from_total(u64::from(shards) * shard_memory_bytes);
+            config.network.move_requests = 0;
             let listener = format!("127.0.0.1:{node}");
             let id = node.to_string();
             for (key, value) in
@@ -55,6 +85,7 @@ impl Cluster {
                 seed: node.into(),
                 directory_id: [node; 16],
                 is_joining: node > 1,
+                shards: shards.into(),
                 ..options()
             };
             let (machines, _) =
@@ -68,17 +99,21 @@ impl Cluster {
 
     /// Opens a client connection to node 1.
     pub fn connect(&mut self) -> ConnectionId {
-        let connection = self.new_connection(0);
-        self.machines[0].1.push(opened(connection));
+        self.connect_to(ShardId(0))
+    }
+
+    fn connect_to(&mut self, shard: ShardId) -> ConnectionId {
+        let connection = self.new_connection(shard.0.into());
+        self.machines[usize::from(shard.0)].1.push(opened(connection));
         connection
     }
 
     /// Queues a request for node 1.
     pub fn send(&mut self, connection: ConnectionId, frame: Bytes) {
-        self.machines[0].1.push(Event::Frame { connection, frame });
+        self.machines[usize::from(connection.shard().0)].1.push(Event::Frame { connection, frame });
     }
 
-    /// Runs both nodes until `count` responses have arrived, and returns them with their length prefixes.
+    /// Runs all nodes until `count` responses have arrived, and returns them with their length prefixes.
     ///
     /// # Panics
     /// If they do not arrive within a simulated minute.
@@ -89,7 +124,8 @@ impl Cluster {
 
     /// Runs one node until it is idle. The frames that it sends wait for [`Self::transfer`].
     pub fn run_node(&mut self, node: usize) {
-        while self.poll(2 * node - 2) | self.poll(2 * node - 1) {}
+        let machines = (node - 1) * self.machines_per_node..node * self.machines_per_node;
+        while machines.clone().filter(|index| self.poll(*index)).count() > 0 {}
     }
 
     /// Passes the sent frames to their receivers, and returns their total size in bytes.
@@ -100,6 +136,7 @@ impl Cluster {
             bytes += frame.len();
             match self.links.get(&connection) {
                 Some(&(connection, to)) => {
+                    self.counts.peer_frames += 1;
                     self.machines[to].1.push(Event::PeerFrame { connection, frame: Bytes::from(frame).slice(4..) });
                 }
                 None => self.responses.push(frame),
@@ -136,6 +173,7 @@ impl Cluster {
     }
 
     fn execute(&mut self, index: usize, action: Action) {
+        let per_node = self.machines_per_node;
         let (machine, events) = &mut self.machines[index];
         match action {
             Action::Io { op, .. } => events.push(Event::Completed { op, result: Ok(Vec::new()) }),
@@ -143,15 +181,20 @@ impl Cluster {
                 events.push(Event::Drained { connection });
                 self.sent.push((connection, pieces));
             }
-            Action::Send { .. } => {
-                let event = Event::Message { from: ShardId(index as u16 % 2), message: machine.take_message() };
-                self.machines[index ^ 1].1.push(event);
+            Action::Send { to } => {
+                let from = index % per_node;
+                let event = Event::Message { from: ShardId(from as u16), message: machine.take_message() };
+                self.machines[index - from + usize::from(to.0)].1.push(event);
+                self.counts.messages += 1;
             }
             Action::Connect { attempt, address } => {
-                let to =
-                    2 * usize::from(address.endpoint.port - 1) + usize::from(address.target == PeerTarget::Control);
+                let target = match address.target {
+                    PeerTarget::Shard(shard) => usize::from(shard.0),
+                    PeerTarget::Control => per_node - 1,
+                };
+                let to = per_node * usize::from(address.endpoint.port - 1) + target;
                 let identity = |index: usize| {
-                    let node = index as u8 / 2 + 1;
+                    let node = (index / per_node) as u8 + 1;
                     PeerIdentity {
                         node: BrokerId(node.into()),
                         directory_id: DirectoryId([node; 16]),
@@ -159,7 +202,7 @@ impl Cluster {
                         is_inter_broker: false,
                     }
                 };
-                if to / 2 == index / 2 {
+                if to / per_node == index / per_node {
                     let error = corelog_base::io::ConnectError::Rejected("own address".to_owned());
                     return events.push(Event::ConnectFailed { attempt, error });
                 }
@@ -192,6 +235,9 @@ impl Cluster {
 
     fn new_connection(&mut self, machine: usize) -> ConnectionId {
         self.connections += 1;
-        ConnectionId((machine as u64 % 2) << 48 | self.connections)
+        ConnectionId(((machine % self.machines_per_node) as u64) << 48 | self.connections)
     }
 }
+
+#[cfg(test)]
+mod tests;
