@@ -6,6 +6,9 @@
 //! magic (4 bytes), u32 CRC-32C of all that follows, u16 format version, 6 zero bytes, u64 generation,
 //! u64 length of the content, u64 first ordinal of the journal that is still needed, u64 incarnation, content
 //! ```
+//!
+//! The other slot may need journal files that are gone. So a slot is padded to *stripes*, and followed by their XOR, from which
+//! any one corrupt stripe is restored.
 
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -21,6 +24,9 @@ use crate::journal::format::COUNT_MAX;
 
 /// Header size in bytes.
 pub const HEADER_BYTES: usize = 48;
+
+/// The unit that the parity restores, in bytes.
+const STRIPE_BYTES: usize = 4096;
 
 /// Maximum content size in bytes. Memory limits keep real checkpoints below it.
 pub const CONTENT_BYTES_MAX: u64 = 1 << 33;
@@ -41,7 +47,7 @@ pub enum DecodeError {
     OutOfRange,
 }
 
-/// One unusable slot.
+/// One damaged slot.
 #[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum SlotError {
@@ -49,6 +55,8 @@ pub enum SlotError {
     Unreadable(IoError),
     #[error("{path} is corrupt: {error}")]
     Corrupt { path: String, error: DecodeError },
+    #[error("{path} is corrupt in one block, which its parity has restored")]
+    Restored { path: String },
 }
 
 /// Failure to read an A/B file.
@@ -111,10 +119,14 @@ impl Kind {
         let crc = crc32c::crc32c_append(crc32c::crc32c(&header[8..]), &slot.content);
         header[4..8].copy_from_slice(&crc.to_le_bytes());
 
-        let len = (HEADER_BYTES + slot.content.len()).next_multiple_of(block);
+        let striped_len = (HEADER_BYTES + slot.content.len()).next_multiple_of(STRIPE_BYTES);
+        let len = (striped_len + STRIPE_BYTES).next_multiple_of(block);
         let mut out = AlignedBuf::with_capacity_and_align(len, block.max(ALIGN));
         out.extend_from_slice(&header);
         out.extend_from_slice(&slot.content);
+        out.pad_with_zeros_to(striped_len);
+        let parity = parity_of(&out);
+        out.extend_from_slice(&parity);
         out.pad_with_zeros_to(len);
         out
     }
@@ -155,6 +167,63 @@ impl Kind {
 
         let content = bytes.slice(HEADER_BYTES..end);
         Ok(Some(Slot { version, generation: u64_at(16), first_ordinal: u64_at(32), incarnation: u64_at(40), content }))
+    }
+
+    /// Decodes a slot of which one stripe is corrupt.
+    fn restore(&self, file: &[u8]) -> Option<Slot> {
+        let (len, stripe) = self.find_corrupt_body(file).or_else(|| Some((self.find_len_without_header(file)?, 0)))?;
+        let mut restored = file[..len].to_vec();
+        xor(&mut restored[stripe * STRIPE_BYTES..], &parity_of(&file[..len]));
+        self.decode(&restored.into()).ok()?
+    }
+
+    /// Returns the end of the content that `header` declares, and the end of the parity.
+    fn declared_ends(&self, header: &[u8]) -> Option<(usize, usize)> {
+        let len = u64::from_le_bytes(*header.get(24..)?.first_chunk()?);
+        if header[..4] != self.magic || len > CONTENT_BYTES_MAX {
+            return None;
+        }
+        let end = HEADER_BYTES + len as usize;
+        Some((end, end.next_multiple_of(STRIPE_BYTES) + STRIPE_BYTES))
+    }
+
+    /// Assumes that the first stripe is intact. Returns the slot's length, and the stripe whose correction gives its checksum.
+    fn find_corrupt_body(&self, file: &[u8]) -> Option<(usize, usize)> {
+        let (end, len) = self.declared_ends(file)?;
+        let error = parity_of(file.get(..len)?);
+        let mismatch = crc32c::crc32c(&file[8..end]) ^ u32::from_le_bytes(*file[4..].first_chunk()?);
+
+        // A CRC is linear, so the effect of a correction depends only on its distance from the end.
+        let zeros = [0; STRIPE_BYTES];
+        let append = |effect: u32, bytes: &[u8]| !crc32c::crc32c_append(!effect, bytes);
+        let last = (end - 1) / STRIPE_BYTES;
+        let last_len = end - last * STRIPE_BYTES;
+        if last > 0 && append(0, &error[..last_len]) == mismatch {
+            return Some((len, last));
+        }
+
+        let mut effect = append(append(0, &error), &zeros[..last_len]);
+        for stripe in (1..last).rev() {
+            if effect == mismatch {
+                return Some((len, stripe));
+            }
+            effect = append(effect, &zeros);
+        }
+        None
+    }
+
+    /// Returns the length at which the other stripes yield a header that declares it. Content can imitate only a shorter slot.
+    fn find_len_without_header(&self, file: &[u8]) -> Option<usize> {
+        let mut header = [0; HEADER_BYTES];
+        let mut found = None;
+        for (index, stripe) in file.chunks_exact(STRIPE_BYTES).enumerate().skip(1) {
+            xor(&mut header, stripe);
+            let len = (index + 1) * STRIPE_BYTES;
+            if self.declared_ends(&header).is_some_and(|(_, declared)| declared == len) {
+                found = Some(len);
+            }
+        }
+        found
     }
 
     /// Returns the I/O steps that durably write a slot.
@@ -200,7 +269,7 @@ impl Kind {
         Ok(())
     }
 
-    /// Returns the newest valid slot and the error of an unusable one.
+    /// Returns the newest valid slot and the errors of damaged ones.
     ///
     /// Syncs both slots first, because a killed process may have left them only in the page cache.
     pub fn read(
@@ -211,21 +280,34 @@ impl Kind {
     ) -> Result<(Option<Slot>, Vec<SlotError>), ReadError> {
         let mut found: Option<Slot> = None;
         let mut errors = Vec::new();
+        let mut restored = Vec::new();
         let mut outdated = None;
         disk.run(Step::SyncDir { path: String::from(dir) })?;
         for generation in 0..2 {
             let path = self.path(dir, generation);
-            let bytes = match read_file(disk, &path, ids, true) {
-                Ok(Some(bytes)) => bytes,
+            let (bytes, read_error) = match read_file(disk, &path, ids, true) {
+                Ok(Some(bytes)) => (bytes, None),
                 Ok(None) => continue,
-                // The other copy may be readable.
-                Err(error) if error.errno == EIO => {
-                    errors.push(SlotError::Unreadable(error));
-                    continue;
-                }
+                Err(error) if error.errno == EIO => (read_blocks(disk, &path, ids).unwrap_or_default(), Some(error)),
                 Err(error) => return Err(error.into()),
             };
-            match self.decode(&bytes) {
+
+            let mut decoded = self.decode(&bytes);
+            if !matches!(decoded, Ok(Some(_)) | Err(DecodeError::Version { .. }))
+                && let Some(slot) = self.restore(&bytes)
+            {
+                restored.push(SlotError::Restored { path: path.clone() });
+                decoded = Ok(Some(slot));
+            }
+            if let Some(error) = read_error
+                && !matches!(decoded, Ok(Some(_)))
+            {
+                // The other slot may be readable.
+                errors.push(SlotError::Unreadable(error));
+                continue;
+            }
+
+            match decoded {
                 Ok(Some(slot)) if found.as_ref().is_none_or(|f| f.generation < slot.generation) => found = Some(slot),
                 Ok(_) => {}
                 Err(error @ DecodeError::Version { found, .. }) if found < self.oldest => {
@@ -242,9 +324,41 @@ impl Kind {
         }
         match <[SlotError; 2]>::try_from(errors) {
             Ok([a, b]) => Err(ReadError::NoValidSlot(a, b)),
-            Err(errors) => Ok((found, errors)),
+            Err(errors) => Ok((found, errors.into_iter().chain(restored).collect())),
         }
     }
+}
+
+fn xor(target: &mut [u8], source: &[u8]) {
+    let (target, _) = target.as_chunks_mut::<16>();
+    for (target, source) in target.iter_mut().zip(source.as_chunks::<16>().0) {
+        *target = (u128::from_ne_bytes(*target) ^ u128::from_ne_bytes(*source)).to_ne_bytes();
+    }
+}
+
+fn parity_of(stripes: &[u8]) -> [u8; STRIPE_BYTES] {
+    let mut parity = [0; STRIPE_BYTES];
+    for stripe in stripes.chunks(STRIPE_BYTES) {
+        xor(&mut parity, stripe);
+    }
+    parity
+}
+
+/// Syncs a file and reads it block by block, with zeros in the place of unreadable blocks.
+fn read_blocks(disk: &mut dyn Disk, path: &str, ids: &mut Ids) -> Result<Bytes, IoError> {
+    let file_len = disk.file_len(path)?.min(CONTENT_BYTES_MAX);
+    let len = disk.block_size().max(STRIPE_BYTES);
+    let file = ids.file();
+    disk.run(Step::Open { file, path: String::from(path), mode: OpenMode::READ })?;
+
+    let synced = disk.run(Step::Sync { file });
+    let mut bytes = Vec::new();
+    for offset in (0..file_len).step_by(len) {
+        bytes.extend_from_slice(&disk.run(Step::Read { file, offset, len }).unwrap_or_default());
+        bytes.resize(offset as usize + len, 0);
+    }
+    disk.run(Step::Close { file })?;
+    synced.map(|_| bytes.into())
 }
 
 /// Reads a small file, or returns `None` if it does not exist.
@@ -273,11 +387,34 @@ mod tests {
     const KIND: Kind = Kind { magic: *b"TEST", version: 3, oldest: 3, name: "test" };
 
     #[test]
+    fn any_one_stripe_is_restored() {
+        for len in [0, 100, STRIPE_BYTES - HEADER_BYTES, STRIPE_BYTES, 4 * STRIPE_BYTES - HEADER_BYTES, 20_000] {
+            let content = (0..len).map(|at| (at % 251) as u8).collect();
+            let slot = Slot { version: KIND.version, generation: 7, first_ordinal: 3, incarnation: 2, content };
+
+            // The rest of an earlier, longer generation follows it.
+            let file = [&KIND.encode(&slot, STRIPE_BYTES)[..], &[9; 2 * STRIPE_BYTES]].concat();
+            for at in (0..HEADER_BYTES).chain((HEADER_BYTES..HEADER_BYTES + len).step_by(1_000)) {
+                let mut corrupt = file.clone();
+                corrupt[at] ^= 0x10;
+                assert_eq!(KIND.restore(&corrupt).as_ref(), Some(&slot), "byte {at} of {len}");
+
+                let stripe = at - at % STRIPE_BYTES;
+                corrupt[stripe..stripe + STRIPE_BYTES].fill(0);
+                assert_eq!(KIND.restore(&corrupt).as_ref(), Some(&slot), "the stripe with byte {at} of {len}");
+
+                corrupt[stripe + STRIPE_BYTES] ^= 1;
+                assert_eq!(KIND.restore(&corrupt), None, "two stripes from byte {at} of {len}");
+            }
+        }
+    }
+
+    #[test]
     fn round_trips_and_detects_bit_flips() {
         let content = Bytes::from_static(&[7; 300]);
         let slot = Slot { version: 3, generation: 8, first_ordinal: 3, incarnation: 2, content };
         let bytes = KIND.encode(&slot, 4_096).freeze();
-        assert_eq!(bytes.len(), 4_096);
+        assert_eq!(bytes.len(), 2 * STRIPE_BYTES);
         assert_eq!(KIND.decode(&bytes), Ok(Some(slot.clone())));
         let newer = Kind { version: 5, ..KIND };
         assert_eq!(newer.decode(&bytes), Ok(Some(slot)), "older versions are readable");

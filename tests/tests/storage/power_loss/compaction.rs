@@ -450,7 +450,7 @@ fn older_checkpoint_recovers_or_fails_startup() {
             |path: &String| disk.bytes(path).and_then(|b| Some(u64::from_le_bytes(*b[16..].first_chunk()?)));
         let copies: Vec<String> = disk.paths().into_iter().filter(|path| path.starts_with("shard-0/check")).collect();
         let Some(newest) = copies.iter().max_by_key(|path| generation(path)).cloned() else { return };
-        disk.corrupt(&newest, |bytes| bytes[40] ^= 1);
+        disk.corrupt(&newest, |bytes| bytes.fill(0xa5));
         match Node::start(disk.clone(), &model.config, model.now, false) {
             Ok(_) => {
                 recovered += 1;

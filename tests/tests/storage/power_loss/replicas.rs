@@ -192,7 +192,7 @@ type Loss = (&'static str, fn(&mut FaultDisk));
 const LOSSES: [Loss; 4] = [
     ("partition directory", |disk| remove_dir(disk, "topics/t-0")),
     ("journal entry", |disk| corrupt_files(disk, "shard-0/journal", corrupt_value)),
-    ("checkpoints", |disk| corrupt_files(disk, "shard-0/checkpoint", |bytes| bytes[20] ^= 1)),
+    ("checkpoints", |disk| corrupt_files(disk, "shard-0/checkpoint", |bytes| bytes.fill(0xa5))),
     ("shard directory", |disk| remove_dir(disk, "shard-0")),
 ];
 
