@@ -175,6 +175,12 @@ fn background_work_does_not_delay_producers() {
     check_seeds(&["--scenario", "limited-disk"], 3, by_tier(1, 2, 140));
 }
 
+#[test]
+#[ignore = "full tier"]
+fn every_record_with_an_intact_copy_is_delivered() {
+    check_seeds(&["--scenario", "all-replicas-corrupt"], 3, by_tier(4, 4, 200));
+}
+
 /// The scenario has eight cases.
 #[test]
 fn overlapping_faults_lose_nothing() {

@@ -30,6 +30,7 @@ const NEEDS: &[(&str, Needs)] = &[
     ("cluster balance", MOVING_REPLICAS),
     ("cluster drain", MOVING_REPLICAS),
     ("cluster elect-leaders", &[(CLUSTER, "Alter"), (TOPIC, "Describe")]),
+    ("cluster give-up", &[(CLUSTER, "DescribeConfigs"), (TOPIC, "AlterConfigs")]),
     ("cluster replicate", MOVING_REPLICAS),
     ("cluster remove", &[(CLUSTER, "Alter"), (TOPIC, "Describe")]),
     ("cluster status", &[(CLUSTER, "Describe and DescribeConfigs")]),

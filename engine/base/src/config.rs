@@ -60,8 +60,8 @@ pub use memory::{MEMORY_BYTES_MIN, MemoryBudget};
 pub use nearest::nearest;
 pub use overrides::check_group;
 pub use topic::{
-    CleanupPolicy, KeyPartitioning, Ratio, ScheduleConfig, TOPIC_KEYS, ThrottledReplicas, TieringConfig, TopicBounds,
-    TopicConfig,
+    CleanupPolicy, KeyPartitioning, LOST_OFFSETS_CONFIG, Ratio, ScheduleConfig, TOPIC_KEYS, ThrottledReplicas,
+    TieringConfig, TopicBounds, TopicConfig,
 };
 
 #[cfg(test)]

@@ -628,7 +628,7 @@ impl Shard {
 #[inline]
 fn deliver_log_events(server: &mut KafkaServer, env: &mut Env<'_>) {
     let events = env.cx.partitions.take_events();
-    if env.cx.partitions.is_replicating() || !events.truncated.is_empty() {
+    if env.cx.partitions.is_replicating() || !events.truncated.is_empty() || !events.corrupt.is_empty() {
         let (replicas, mut cx) = env.cx.replication();
         replicas.handle_log_events(&mut cx, &events);
 

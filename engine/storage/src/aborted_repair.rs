@@ -150,7 +150,11 @@ impl AbortedRepair {
             Ok(stage) => self.job = Some(AbortedRebuild { stage, ..job }),
             Err(reason) => {
                 cx.io.log(LogLevel::Error, format!("cannot rebuild {}: {reason}", job.file.path(log)));
-                cx.events.corrupt.push(job.id);
+                cx.events.corrupt.push(crate::CorruptSegment {
+                    id: job.id,
+                    segment: job.file.segment,
+                    has_failed_task: true,
+                });
                 self.failed.insert((job.id, job.file.segment), now + RETRY_DELAY);
             }
         }
@@ -172,7 +176,8 @@ impl AbortedRebuild {
             return None;
         }
 
-        if log.segments[at].cleaned > 0 {
+        // A repair also replaces a segment, but keeps its aborted records and leaves it dirty.
+        if log.segments[at].cleaned > 0 && log.compaction.first_dirty > segment {
             // The entries cannot be derived, but compaction has removed their records. Only reads in flight can have them.
             log.segments[at].aborted = AbortedSummary::EMPTY;
             cx.io.log(LogLevel::Info, format!("ignoring {}: its transactions have no records left", file.path(log)));

@@ -406,7 +406,9 @@ impl PartitionCheckpoint {
     /// affected, so it may be too high by part of a segment.
     fn compacted_end(&self, config: &TopicConfig) -> Offset {
         // A segment that was adopted from Kafka is flagged because nothing is known about its gaps.
-        if self.cleanings == 0 && !config.cleanup_policy.compact && !config.is_migrating {
+        // A repair replaces segments too, but leaves them dirty.
+        let is_uncompacted = self.cleanings == 0 || self.first_dirty == Offset(0);
+        if is_uncompacted && !config.cleanup_policy.compact && !config.is_migrating {
             return self.first_dirty;
         }
 

@@ -18,9 +18,11 @@ mod filter;
 mod job;
 mod offset_map;
 mod output;
+pub mod repair;
 pub mod replacement;
 mod selection;
 mod source;
+mod swap;
 mod transactions;
 
 use alloc::boxed::Box;
@@ -28,11 +30,12 @@ use alloc::collections::VecDeque;
 use alloc::format;
 
 use corelog_base::config::{CleanerConfig, Ratio};
-use corelog_base::io::{IoResult, LogLevel};
+use corelog_base::io::{IoResult, LogLevel, OpId};
 use corelog_base::token_bucket::TokenBucket;
 use corelog_base::types::{Instant, Micros, Now};
 use job::{CompactionJob, CompactionStage, StepResult};
 use offset_map::OffsetMap;
+use repair::Repairer;
 pub use replacement::Replacement;
 use selection::Priority;
 use source::Source;
@@ -78,6 +81,8 @@ pub(crate) struct Compactor {
     due_at: Instant,
     scan: Option<Scan>,
     job: Option<Box<CompactionJob>>,
+    /// Replaces corrupt segments. It never works on the same partition as `job`.
+    pub(crate) repairer: Repairer,
     pacer: Pacer,
     /// Earliest start of the next round.
     next_round_at: Instant,
@@ -155,6 +160,7 @@ impl Compactor {
             due_at: Instant::ZERO,
             scan: None,
             job: None,
+            repairer: Repairer::default(),
             pacer: Pacer {
                 config,
                 throttle: TokenBucket::default(),
@@ -181,33 +187,39 @@ impl Compactor {
     }
 
     pub(crate) fn is_idle(&self) -> bool {
-        self.job.is_none()
+        self.job.is_none() && self.repairer.partition().is_none()
     }
 
     pub(crate) fn is_compacting(&self, id: PartitionId) -> bool {
-        self.job.as_ref().is_some_and(|job| job.id == id)
+        self.job.as_ref().is_some_and(|job| job.id == id) || self.repairer.partition() == Some(id)
     }
 
     /// Returns whether a journaled replacement is incomplete, which blocks checkpoints.
     pub(crate) fn is_replacing(&self) -> bool {
-        matches!(
-            self.job.as_ref().map(|job| &job.stage),
-            Some(CompactionStage::Journaled { .. } | CompactionStage::Swapping { .. })
-        )
+        self.repairer.is_replacing()
+            || matches!(
+                self.job.as_ref().map(|job| &job.stage),
+                Some(CompactionStage::Journaled { .. } | CompactionStage::Swapping { .. })
+            )
     }
 
     pub(crate) fn next_deadline(&self) -> Option<Instant> {
         let due = (self.pacer.config.is_enabled && self.job.is_none()).then_some(self.due_at);
-        Instant::earliest([self.pacer.wake_at, due])
+        Instant::earliest([self.pacer.wake_at, due, self.repairer.wake_at])
     }
 
     /// Handles the completion of the job's one operation in flight.
     pub(crate) fn handle_completion(
         &mut self,
         now: Now,
+        op: OpId,
         result: IoResult,
         cx: &mut CompactionContext<'_>,
     ) -> Result<(), StorageError> {
+        if self.repairer.owns(op) {
+            return self.repairer.handle_completion(now.monotonic, result, cx);
+        }
+
         let mut job = self.job.take().expect("a job outlives its I/O");
         match job.handle_completion(now, result, &mut self.pacer, cx)? {
             StepResult::Continue | StepResult::Wait => self.job = Some(job),
@@ -219,6 +231,10 @@ impl Compactor {
     /// Advances the current job or scan. Only offsets below `bound` are compacted.
     #[inline]
     pub(crate) fn poll(&mut self, now: Now, cx: &mut CompactionContext<'_>) {
+        if self.repairer.partition().is_some() {
+            self.repairer.poll(now.monotonic, cx);
+        }
+
         self.pacer.wake_at = None;
         if let Some(job) = self.job.take() {
             return self.run_job(now, job, cx);
@@ -327,7 +343,9 @@ impl Compactor {
             self.awaited_generation = Some(cx.write_back.request_checkpoint());
         }
 
-        if let Some((_, id)) = scan.best {
+        if let Some((_, id)) = scan.best
+            && !self.is_compacting(id)
+        {
             self.start_job(now, id, cx);
         }
     }

@@ -216,17 +216,19 @@ pub enum ReadOwner {
     Tiering,
     /// The leader of a schedule's partition.
     Schedule,
+    /// The repair of a corrupt replica, here or on another broker.
+    Repair,
 }
 
 impl ReadOwner {
     /// Returns whether the read copies records within the cluster, so that they do not count as consumed.
     #[inline]
     fn is_copy(self) -> bool {
-        matches!(self, Self::Follower | Self::Tiering | Self::Schedule)
+        matches!(self, Self::Follower | Self::Tiering | Self::Schedule | Self::Repair)
     }
 
     /// Indexed by discriminant.
-    const ALL: [Self; 8] = [
+    const ALL: [Self; 9] = [
         Self::Request,
         Self::Follower,
         Self::GroupCoordinator,
@@ -235,6 +237,7 @@ impl ReadOwner {
         Self::SharePartition,
         Self::Tiering,
         Self::Schedule,
+        Self::Repair,
     ];
 }
 
@@ -362,12 +365,28 @@ pub struct LogEvents {
     pub removed: Vec<PartitionId>,
     /// Finished truncations, resets, assignments and drops, with the new log end offset.
     pub truncated: Vec<(PartitionId, Result<Offset, TruncateError>)>,
-    /// Partitions in which a read, compaction, truncation or scrub found a corrupt, short or missing segment. May contain
-    /// duplicates.
-    pub corrupt: Vec<PartitionId>,
+    /// The corrupt, short or missing segments that a read or a background task has found. May contain duplicates.
+    pub corrupt: Vec<CorruptSegment>,
+    /// [`LogStore::poll_repair`] has a result.
+    pub has_repair_event: bool,
+}
+
+/// A segment that has failed verification.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CorruptSegment {
+    /// Its partition.
+    pub id: PartitionId,
+    /// Its base offset.
+    pub segment: Offset,
+    /// Whether a truncation or the rebuild of a transaction index has failed. The cause may then be another of its files.
+    pub has_failed_task: bool,
 }
 
 impl LogEvents {
+    pub(crate) fn report_corrupt(&mut self, id: PartitionId, segment: Offset) {
+        self.corrupt.push(CorruptSegment { id, segment, has_failed_task: false });
+    }
+
     /// Iterates over the completed reads that `owner` started.
     #[inline]
     pub fn reads_of(&self, owner: ReadOwner) -> impl Iterator<Item = &(ReadId, Result<Fetched, ErrorCode>)> {
@@ -386,7 +405,7 @@ impl LogEvents {
     /// Returns whether there are no events.
     #[inline]
     pub fn is_empty(&self) -> bool {
-        let nothing_read = self.reads.is_empty() && self.lookups.is_empty();
+        let nothing_read = self.reads.is_empty() && self.lookups.is_empty() && !self.has_repair_event;
         let nothing_changed = self.removed.is_empty() && self.truncated.is_empty() && self.corrupt.is_empty();
         !self.acks && self.appended.is_empty() && self.advanced.is_empty() && nothing_read && nothing_changed
     }

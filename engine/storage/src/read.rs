@@ -352,6 +352,18 @@ impl Reads {
         };
 
         let position = entry.map_or(0, |entry| entry.position.into());
+
+        // A scan cannot pass a batch whose header is corrupt.
+        if let Purpose::Fetch { from, .. } = job.purpose
+            && let Some(hole) = p.holes.iter().rfind(|hole| hole.segment == job.segment && hole.offsets.end <= from)
+            && hole.bytes.end > position
+        {
+            job.offset_hint = None;
+            job.expected = Some(hole.offsets.end);
+            job.stage = ReadStage::Data { position: hole.bytes.end, len: read_len(&job.purpose, block), trusted: true };
+            return;
+        }
+
         job.offset_hint = entry.map(|entry| job.segment + i64::from(entry.relative_offset));
         job.time_hint = time_hint;
         job.stage = ReadStage::Data { position, len: read_len(&job.purpose, block), trusted: position == 0 };
@@ -627,7 +639,7 @@ impl Reads {
                 self.corrupt_aborted.push((p.id(), file.segment));
             } else {
                 self.set_suspect(job.key());
-                cx.events.corrupt.push(p.id());
+                cx.events.report_corrupt(p.id(), job.segment);
             }
         }
         self.fail(p, job, cx);
@@ -688,7 +700,7 @@ impl Reads {
             ScanResult::Exhausted => self.next_segment(p, job, cx),
             ScanResult::Corrupt(message) => {
                 cx.io.log(LogLevel::Error, message);
-                cx.events.corrupt.push(p.id());
+                cx.events.report_corrupt(p.id(), job.segment);
                 self.fail(p, job, cx);
             }
         }

@@ -471,7 +471,7 @@ impl Scrubber {
                 } else {
                     pass.has_unreadable_segment = true;
                     cx.reads.set_suspect((p.id(), base_offset));
-                    cx.events.corrupt.push(p.id());
+                    cx.events.report_corrupt(p.id(), base_offset);
                 }
             }
         }

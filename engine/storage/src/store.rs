@@ -19,6 +19,7 @@ use corelog_wire::record_batch::{InvalidRecords, RecordBatch, Validated};
 
 use crate::append::{AppendContext, Appender};
 use crate::backlog::copy_space;
+use crate::compaction::repair::{self, Patch, RepairEvent, RepairRequest};
 use crate::compaction::{CleanerStats, CompactionContext, Compactor};
 use crate::disk_space::DiskSpace;
 use crate::handover::ReleasedLog;
@@ -695,6 +696,28 @@ impl LogStore {
         self.repairs.scrubber.check(now, id)
     }
 
+    /// Starts the [`repair`] of a segment, which must exist. No other may be running.
+    ///
+    /// Returns false if the segment cannot be replaced yet. It is then being sealed, and the caller tries again later.
+    pub fn begin_repair(&mut self, now: Now, request: RepairRequest, actions: &mut Vec<Action>) -> bool {
+        let is_ready = !self.compactor.is_compacting(request.id)
+            && repair::prepare(now, request, context!(Compaction, self, actions));
+        if is_ready {
+            self.compactor.repairer.begin(&self.partitions[request.id], request);
+        }
+        is_ready
+    }
+
+    /// Returns the next need or the end of the running repair.
+    pub fn poll_repair(&mut self) -> Option<RepairEvent> {
+        self.compactor.repairer.event.take()
+    }
+
+    /// Responds to [`RepairEvent::Wants`]. Has no effect if the repair has ended meanwhile.
+    pub fn patch(&mut self, patch: Patch) {
+        self.compactor.repairer.handle_patch(patch);
+    }
+
     /// Finds a record by timestamp below offset `end`.
     pub fn lookup_timestamp(
         &mut self,
@@ -1029,7 +1052,7 @@ impl LogStore {
         // Waiters must not be woken to read a removed partition.
         self.events.advanced.retain(|advanced| *advanced != id);
         self.events.appended.retain(|appended| *appended != id);
-        self.events.corrupt.retain(|corrupt| *corrupt != id);
+        self.events.corrupt.retain(|corrupt| corrupt.id != id);
         self.events.removed.push(id);
 
         self.reads.remove_partition(id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, context!(Read, self, actions));
@@ -1059,7 +1082,7 @@ impl LogStore {
                 self.write_back.handle_completion(now.monotonic, op, result, context!(WriteBack, self, actions))?
             }
             StorageTask::Compaction => {
-                self.compactor.handle_completion(now, result, context!(Compaction, self, actions))?
+                self.compactor.handle_completion(now, op, result, context!(Compaction, self, actions))?
             }
             StorageTask::IndexRepair => {
                 self.repairs.handle_rebuild_completion(now.monotonic, op, result, context!(Repair, self, actions))

@@ -416,8 +416,8 @@ impl Truncations {
         } else {
             log.lock.release(job.lock);
         }
-        if let Err(TruncateError::Unreadable(..)) = outcome {
-            cx.events.corrupt.push(job.id);
+        if let Err(TruncateError::Unreadable(segment, _)) = outcome {
+            cx.events.corrupt.push(crate::CorruptSegment { id: job.id, segment, has_failed_task: true });
         }
 
         if let Some(state) = job.state {
@@ -428,6 +428,7 @@ impl Truncations {
             let file_generation = log.compaction.file_generation;
             cx.tails.restore(log, &state);
             log.has_dir = has_dir;
+            log.holes.clear();
             log.compaction.file_generation = file_generation + 1;
 
             // Until a checkpoint has these spans, recovery drops the last segment's indexes, and misses the loss of inherited files.

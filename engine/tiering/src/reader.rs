@@ -135,7 +135,10 @@ impl Reader {
 
         self.throttled_until = None;
         let mut result = Ok(());
-        while result.is_ok() && !self.is_full && self.next_offset < self.request.end.min(log.log_start()) {
+
+        // Only a repair reads records that the local log has too.
+        let local_start = if self.request.owner == ReadOwner::Repair { Offset::MAX } else { log.log_start() };
+        while result.is_ok() && !self.is_full && self.next_offset < self.request.end.min(local_start) {
             result = self.source(log, cache, actions).and_then(|source| self.read(&source, cache, share, actions));
         }
 

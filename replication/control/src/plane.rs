@@ -305,11 +305,21 @@ impl ControlPlane {
         }
     }
 
-    /// Takes a snapshot that has only [`MetricsSnapshot::control`], [`MetricsSnapshot::cluster`] and the demotions.
+    /// Takes a snapshot that has only [`MetricsSnapshot::control`], [`MetricsSnapshot::cluster`], the demotions and the unrepaired offsets.
     pub fn metrics(&self) -> MetricsSnapshot {
         let cluster = self.node.controller.as_ref().map(|controller| self.cluster_stats(controller));
         let demotions = self.image().demotions().map(|(id, reason)| (id.0, reason.into())).collect();
-        MetricsSnapshot { control: Some(self.control_stats()), cluster, demotions, ..MetricsSnapshot::default() }
+        let mut unrepaired = Vec::new();
+        for (_, (topic, index), ranges) in self.image().unrepaired().filter(|(id, ..)| *id == self.log.local().id) {
+            unrepaired.extend(ranges.iter().map(|range| (topic.into(), index.0, range.start..range.end)));
+        }
+        MetricsSnapshot {
+            control: Some(self.control_stats()),
+            cluster,
+            demotions,
+            unrepaired,
+            ..MetricsSnapshot::default()
+        }
     }
 
     fn control_stats(&self) -> ControlStats {

@@ -81,6 +81,8 @@ facts! {
         8 OfflineReplicas, offline_replicas: BrokerId => OfflineReplicas;
         /// A partition that an operator has reassigned, with the brokers that it was moved from.
         9 Pin, pins: (TopicId, PartitionIndex) => Vec<(BrokerId, BrokerEpoch)>;
+        /// The corrupt records of a replica for which its broker has found no intact copy.
+        16 Unrepaired, unrepaired: (BrokerId, (TopicId, PartitionIndex)) => Vec<UnrepairedRange>;
     }
     single {
         /// The active controller's `num.partitions`.
@@ -121,5 +123,18 @@ encoded! {
         pub wall_ms: i64,
         /// Whether the quorum was forced, so that no later offset or epoch is also used by another history.
         pub is_forced: bool,
+    }
+}
+
+encoded! {
+    /// Consecutive offsets that a replica cannot read.
+    #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+    pub struct UnrepairedRange {
+        /// The first offset.
+        pub start: i64,
+        /// The offset after the last one.
+        pub end: i64,
+        /// Whether every other replica, and the object store, is known to lack them too.
+        pub is_lost: bool,
     }
 }

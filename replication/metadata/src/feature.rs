@@ -11,6 +11,8 @@ pub enum Feature {
     TypedMetadata,
     /// The call that tells the share coordinator to whom a state is charged.
     ShareStateOwners,
+    /// The calls that repair batches, the `Unrepaired` fact and the `ReplicaRepaired` record.
+    BatchRepair,
 }
 
 impl Feature {
@@ -18,7 +20,7 @@ impl Feature {
     #[must_use]
     pub fn peer_version(self) -> u16 {
         match self {
-            Self::LogRecovery | Self::TypedMetadata | Self::ShareStateOwners => 5,
+            Self::LogRecovery | Self::TypedMetadata | Self::ShareStateOwners | Self::BatchRepair => 5,
         }
     }
 }

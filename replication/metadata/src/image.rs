@@ -116,6 +116,14 @@ impl MetadataImage {
         self.nodes.values().all(|node| node.peer_version >= feature.peer_version())
     }
 
+    /// Iterates over [`crate::Facts::unrepaired`] with the topics' names, without the replicas that no longer exist.
+    pub fn unrepaired(&self) -> impl Iterator<Item = (BrokerId, (&str, PartitionIndex), &[crate::UnrepairedRange])> {
+        self.facts.unrepaired.iter().filter_map(|(&(broker, (topic_id, index)), ranges)| {
+            let topic = self.topic_by_id(topic_id)?;
+            topic.partition(index)?.replicas.contains(&broker).then_some((broker, (topic.name(), index), &ranges[..]))
+        })
+    }
+
     /// Returns whether partitions have a [`crate::RecoveryState`]. Entries that a node of release 0.4.0 may apply, or may have
     /// applied before any node was registered, follow the rules of that release.
     #[must_use]

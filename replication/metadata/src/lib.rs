@@ -49,7 +49,7 @@ pub use broker::{BrokerEndpoint, BrokerImage, NodeImage, PreviousShutdown};
 pub use credentials::{CredentialRecord, Credentials, DelegationToken};
 pub use delta::{MetadataChange, MetadataDelta};
 pub use error::ApplyError;
-pub use facts::{BranchPoint, Fact, Facts};
+pub use facts::{BranchPoint, Fact, Facts, UnrepairedRange};
 pub use feature::Feature;
 pub use image::{CORDONED_LOG_DIRS, ELR_DISABLED, MIN_INSYNC_REPLICAS, MetadataImage};
 pub use import::ImportedTopic;

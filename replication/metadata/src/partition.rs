@@ -568,6 +568,15 @@ impl<'a> Transition<'a> {
         }
     }
 
+    /// Makes a corrupt replica an ordinary one that is out of sync. Without a leader, the election must still know of its loss.
+    pub(crate) fn end_repair(&mut self, id: BrokerId) {
+        if self.old.leader.is_some() && self.old.recovery.corrupt.contains(&id) {
+            self.new.recovery.forget_replica(id);
+            // The leader must forget the progress that the replica had before its loss.
+            self.bump_leader_epoch();
+        }
+    }
+
     /// Starts a reassignment, or replaces the target of the current one.
     pub(crate) fn reassign(&mut self, target: &[BrokerId]) -> Result<(), ApplyError> {
         let old = self.old;

@@ -210,6 +210,18 @@ encoded! {
             /// The record is skipped unless this is the replica's [`PartitionAssignment::assigned_at`].
             assigned_at: u64,
         } = (20, 1),
+        /// Lets a [corrupt](crate::RecoveryState::corrupt) replica follow again, because its log is now a prefix of the leader's.
+        /// Requires [`crate::Feature::BatchRepair`].
+        ReplicaRepaired {
+            /// The replica's broker.
+            broker_id: BrokerId,
+            /// The record is skipped if this is stale, since a later process may have lost further records.
+            epoch: BrokerEpoch,
+            /// The topic.
+            topic_id: TopicId,
+            /// The partition.
+            partition: PartitionIndex,
+        } = (34, 1),
         /// Sets the cluster-wide `min.insync.replicas` unless it is set. As in Kafka, static values then have no effect,
         /// because all nodes must use the same minimum.
         DefaultMinIsr(count: u32) = (21, 1),

@@ -54,7 +54,7 @@ encoded! {
     pub struct RecoveryState {
         /// The leader epoch of the last unclean election, or 0. Committed records of earlier epochs may be truncated.
         pub unclean_epoch: LeaderEpoch,
-        /// The replicas that have lost records anywhere in their logs. They keep the rest, but do not follow until they are reset.
+        /// The replicas that have lost records anywhere in their logs. They keep the rest, but do not follow until they are repaired.
         pub corrupt: Vec<BrokerId>,
         /// The replicas that may have committed records which the candidates lack. They keep their logs until the operator decides.
         pub ahead: Vec<BrokerId>,
@@ -80,7 +80,7 @@ impl RecoveryState {
         self.logs.retain(|(id, _)| *id != broker);
     }
 
-    /// Forgets a replica that is removed or emptied.
+    /// Forgets a replica that is removed, emptied or repaired.
     pub(crate) fn forget_replica(&mut self, broker: BrokerId) {
         self.forget_log(broker);
         self.corrupt.retain(|id| *id != broker);

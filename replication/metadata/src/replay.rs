@@ -237,6 +237,12 @@ impl MetadataImage {
             MetadataRecord::ResetReplica { broker_id, topic_id, partition, assigned_at } => {
                 self.update_partition(*topic_id, *partition, undo, |it| it.reset_replica(*broker_id, *assigned_at))
             }
+            MetadataRecord::ReplicaRepaired { broker_id, epoch, topic_id, partition } => {
+                if self.brokers.get(broker_id).is_none_or(|broker| broker.epoch != *epoch) {
+                    return Ok(());
+                }
+                self.update_partition(*topic_id, *partition, undo, |it| it.end_repair(*broker_id))
+            }
             MetadataRecord::RaiseLeaderEpochs { broker_id } => {
                 self.update_partitions(undo, |it| it.leader == Some(*broker_id), |_, it| it.bump_leader_epoch())
             }

@@ -20,6 +20,8 @@ mod low_disk;
 mod offsets;
 pub mod partitioner_changes;
 mod protocol;
+mod rejoin;
+mod repair;
 mod replica;
 pub mod replica_manager;
 pub mod rpc;

@@ -71,7 +71,7 @@ pub(crate) fn collect(
     Some(MetadataRecord::ReportLogs { broker_id, epoch, reports })
 }
 
-fn range_of(log: &PartitionLog) -> LogRange {
+pub(crate) fn range_of(log: &PartitionLog) -> LogRange {
     let last_epoch = log.epochs().latest().unwrap_or(LogRange::EMPTY.last_epoch);
     LogRange { start: log.first_offset().0, end: log.log_end().0, last_epoch }
 }

@@ -4,8 +4,8 @@
 //! - A replica neither leads nor follows before this process is registered, so a restarted broker never leads in its
 //!   previous epoch.
 //! - A replica is offline while its log is truncated, emptied or dropped.
-//! - A corrupt replica is emptied only after another in-sync replica has verified all its segments. So if all replicas are
-//!   corrupt, each keeps the records that the others may lack.
+//! - Corrupt batches are replaced one by one. Where that is not possible, a replica discards records only after another in-sync
+//!   replica has verified all its segments, and none that the leader has lost.
 //! - A replica that needs an offline log directory has an empty log as a placeholder, which is never read or written. It is
 //!   replaced only after another in-sync replica has confirmed that it is online.
 //! - Reconciling is idempotent and depends only on the current image, so metadata snapshots need no special case.
@@ -20,7 +20,8 @@ use corelog_base::metrics::{ReplicationStats, TieringStats};
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset, ShardId};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::{
-    BrokerList, IsrChange, MetadataImage, MetadataRecord, PartitionAssignment, ShardMove, TopicImage,
+    BrokerList, Feature, IsrChange, LogReport, MetadataImage, MetadataRecord, PartitionAssignment, ShardMove,
+    TopicImage,
 };
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::scrub::Integrity;
@@ -38,8 +39,10 @@ use crate::log_reports;
 use crate::low_disk::LowDiskMonitor;
 use crate::offsets::{Commit, CommitPoint, high_watermark};
 use crate::partitioner_changes::PartitionerChanges;
+use crate::rejoin::{self, Rejoin};
+use crate::repair::{Conclusion, Repairs};
 use crate::replica::{Following, Replica, ReplicaTable, Role};
-use crate::rpc::{Call, CallOwner, PartitionRpc};
+use crate::rpc::{Call, CallId, CallOutput, CallOwner, CallTicket, LogOutline, PartitionRpc};
 use crate::shard_balance::{LoadMeter, ShardLoad};
 
 /// Minimum time between submissions of ISR changes, which batches them.
@@ -53,7 +56,7 @@ const CHECKS_PER_LAG_TIME: u64 = 8;
 /// Time after records were sent to a follower in which their acknowledgement or further records are expected.
 const SENDING_PERIOD: Micros = Micros::from_secs(1);
 
-/// The progress of a corrupt replica's repair.
+/// The progress of a corrupt replica that may have to discard records.
 #[derive(Debug, Default)]
 struct Repair {
     /// The identity of the corrupt replica, once the repair has begun.
@@ -63,6 +66,12 @@ struct Repair {
     has_warned: bool,
     /// Whether the metadata lists it as corrupt, because it has lost records while its broker was down.
     is_listed: bool,
+    /// The leader's log, with which a listed replica compares its own.
+    outline: Option<LogOutline>,
+    /// The earliest time at which it is requested again.
+    describe_at: Instant,
+    /// Whether a listed replica has started a truncation. If it needs another one, that has failed.
+    has_truncated: bool,
 }
 
 /// The replicas of one shard.
@@ -80,12 +89,13 @@ pub struct Replicas {
     is_isolated: bool,
     /// The first time at which a replica was reconciled with the registration of this process.
     registered_at: Option<Instant>,
-    /// The replicas that wait for their repair.
+    repairs: Repairs,
+    /// The corrupt replicas that [`Repairs`] cannot restore on its own.
     corrupt: BTreeMap<PartitionId, Repair>,
     /// The replicas that need an offline log directory.
     offline: BTreeSet<PartitionId>,
-    /// Corrupt replicas, each with a broker that is to be asked for a check of its copy.
-    unsent_checks: Vec<(PartitionId, BrokerId)>,
+    /// Corrupt replicas, each with a call to another broker.
+    unsent_checks: Vec<(PartitionId, BrokerId, Call)>,
     /// The next check of all partitions for lag. `None` until the shard [replicates](Self::is_replicating).
     check_at: Option<Instant>,
     /// The bytes that had been sent to followers at the last poll.
@@ -310,16 +320,50 @@ impl Replicas {
 
     /// Returns the number of corrupt replicas that wait for their repair.
     pub fn corrupt_replicas(&self) -> usize {
-        self.corrupt.len()
+        self.corrupt.len() + self.repairs.replicas().iter().filter(|id| !self.corrupt.contains_key(id)).count()
     }
 
     /// Sends the calls that [`Self::poll`] has prepared.
     pub(crate) fn send_checks(&mut self, logs: &LogStore, calls: &mut PartitionRpc) {
-        while let Some((id, broker)) = self.unsent_checks.pop() {
+        self.repairs.send(logs, calls);
+        while let Some((id, broker, call)) = self.unsent_checks.pop() {
             let log = logs.partition(id);
-            let call = Call::CheckReplica { broker: broker.0 };
             calls.send(CallOwner::Repair(id, broker), log.topic_id(), log.index(), call);
         }
+    }
+
+    /// Runs [`Call::ReadBatches`]. Returns its output, unless the response is sent after a disk read.
+    ///
+    /// # Errors
+    /// The replica cannot be read now.
+    pub fn read_batches(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        id: PartitionId,
+        ticket: CallTicket,
+        from: Offset,
+        max_bytes: u32,
+    ) -> Result<Option<CallOutput>, ErrorCode> {
+        if self.offline.contains(&id) || cx.logs.partition(id).is_truncating() {
+            return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
+        self.repairs.serve(cx, id, ticket, from, max_bytes)
+    }
+
+    /// Handles the result of [`Call::ReadBatches`].
+    pub fn handle_batches_read(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        id: CallId,
+        code: ErrorCode,
+        output: Option<CallOutput>,
+    ) {
+        self.repairs.handle_call_result(cx, id, code, output);
+    }
+
+    /// Runs [`Call::DescribeLog`].
+    pub fn describe_log(&self, cx: &ReplicaContext<'_>, id: PartitionId) -> CallOutput {
+        CallOutput::Outline(rejoin::outline(cx.logs.partition(id)).into())
     }
 
     /// Runs [`Call::CheckReplica`].
@@ -342,15 +386,21 @@ impl Replicas {
         }
     }
 
-    /// Handles the result of [`Call::CheckReplica`].
+    /// Handles the result of [`Call::CheckReplica`] or [`Call::DescribeLog`].
     pub fn handle_replica_checked(
         &mut self,
         cx: &mut ReplicaContext<'_>,
         id: PartitionId,
         broker: BrokerId,
         code: ErrorCode,
+        output: Option<CallOutput>,
     ) {
         let Some(repair) = self.corrupt.get_mut(&id) else { return };
+        if let Some(CallOutput::Outline(outline)) = output {
+            repair.outline = Some(*outline);
+            self.resubmit_at = Some(Instant::ZERO);
+            return;
+        }
         if repair.source.is_some() || !cx.logs.exists(id) {
             return;
         }
@@ -385,9 +435,11 @@ impl Replicas {
             moving_partitions: self.handovers.moving() as u64,
             isr_shrinks: self.isr_shrinks,
             isr_expands: self.isr_expands,
-            corrupt_replicas: self.corrupt.keys().filter(|id| !self.offline.contains(id)).count() as u64,
+            corrupt_replicas: (self.corrupt_replicas()
+                - self.offline.iter().filter(|id| self.corrupt.contains_key(id)).count())
+                as u64,
             offline_replicas: self.offline.len() as u64,
-            bytes_in: self.fetchers.bytes_in(),
+            bytes_in: self.fetchers.bytes_in() + self.repairs.bytes_in,
             bytes_out: self.sessions.sent.total,
             reassignment_bytes_in: self.fetchers.reassignment_bytes_in(),
             reassignment_bytes_out: self.sessions.sent.reassignment,
@@ -490,7 +542,14 @@ impl Replicas {
         if partition.recovery.corrupt.contains(&node) {
             self.table.take_offline(cx.logs, id);
             self.report_corruption(id);
-            self.corrupt.get_mut(&id).expect("reported above").is_listed = true;
+            let was_listed =
+                core::mem::replace(&mut self.corrupt.get_mut(&id).expect("reported above").is_listed, true);
+            if !was_listed {
+                self.repairs.handle_gaps(cx.logs.partition(id));
+            }
+            return;
+        }
+        if !self.is_online(id) && self.repairs.keeps_offline(id) {
             return;
         }
 
@@ -508,6 +567,11 @@ impl Replicas {
         let is_following = self.table.following(id).is_some_and(|following| following.leader == leader);
         if !is_following || previous_epoch != partition.leader_epoch {
             self.follow(cx, id, leader);
+
+            // It may have led with gaps, after an unclean election.
+            if partition.recovery.unclean_epoch.0 > 0 {
+                self.repairs.handle_gaps(cx.logs.partition(id));
+            }
         }
         if let Some(following) = self.table.following_mut(id) {
             following.is_adding = partition.adding.contains(&node);
@@ -639,8 +703,19 @@ impl Replicas {
             return;
         }
 
-        for id in &events.corrupt {
-            self.report_corruption(*id);
+        for corrupt in &events.corrupt {
+            if cx.image.supports(Feature::BatchRepair) || self.is_sole_replica(corrupt.id) {
+                self.start_polling();
+                self.repairs.handle_corruption(*corrupt);
+            } else {
+                self.report_corruption(corrupt.id);
+            }
+        }
+        if events.has_repair_event {
+            self.repairs.wake();
+        }
+        for (read, result) in events.reads_of(ReadOwner::Repair) {
+            self.repairs.handle_read(cx, *read, result);
         }
         for (id, result) in &events.truncated {
             self.handle_truncated(cx, *id, *result);
@@ -694,6 +769,9 @@ impl Replicas {
             records.extend(log_reports::collect(cx, &mut self.table, registered_at));
         }
         records.extend(transfers);
+        if self.repairs.poll_at.is_some_and(|at| at <= cx.now.monotonic) {
+            self.poll_repairs(cx, &mut records);
+        }
         (!records.is_empty()).then_some(records)
     }
 
@@ -713,14 +791,40 @@ impl Replicas {
             submit_at,
             self.resubmit_at,
             self.table.report_at,
+            self.repairs.poll_at,
         ];
         deadlines.into_iter().flatten().chain([check_at]).min()
+    }
+
+    #[cold]
+    fn poll_repairs(&mut self, cx: &mut ReplicaContext<'_>, records: &mut Vec<MetadataRecord>) {
+        records.extend(self.repairs.poll(cx, &mut self.table.tiering));
+        while let Some((id, conclusion)) = self.repairs.conclusions.pop() {
+            let Some(&Replica { topic_id, index, .. }) = self.table.get(id) else { continue };
+            match self.corrupt.get(&id) {
+                Some(repair) if repair.is_listed => self.resubmit_at = Some(Instant::ZERO),
+                Some(repair) if conclusion == Conclusion::Repaired && repair.source.is_none() => {
+                    drop(self.corrupt.remove(&id))
+                }
+                None if conclusion == Conclusion::NeedsReset => self.report_corruption(id),
+                Some(_) | None => {}
+            }
+
+            // Otherwise the next lag check retries the truncation.
+            if !self.is_online(id) && conclusion != Conclusion::NeedsReset {
+                self.reconcile_key(cx, topic_id, index);
+            }
+        }
     }
 
     /// Adds an offline replica for a log. The high watermark of a sole replica is its durable end.
     fn insert(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId) {
         let log = cx.logs.partition(id);
         self.table.insert(log);
+        self.repairs.resume(cx, log);
+        if self.repairs.poll_at.is_some() {
+            self.start_polling();
+        }
 
         let assignment = cx.image.partition(log.topic_id(), PartitionIndex(log.index()));
         if assignment.is_none_or(|it| it.replicas[..] != [BrokerId(cx.config.node_id)]) {
@@ -827,7 +931,9 @@ impl Replicas {
             Err(error) => {
                 cx.log(LogLevel::Error, format!("cannot truncate {}-{index}: {error}", log.topic()));
                 self.start_polling();
-                if !matches!(error, TruncateError::DiskFull | TruncateError::Cancelled) {
+                // An unreadable segment has an event of its own.
+                if !matches!(error, TruncateError::DiskFull | TruncateError::Cancelled | TruncateError::Unreadable(..))
+                {
                     self.report_corruption(id);
                 }
             }
@@ -909,7 +1015,7 @@ impl Replicas {
         changes
     }
 
-    /// Requests the reset of each corrupt replica that has an intact in-sync copy, and looks for one for the others.
+    /// Advances each corrupt replica. One that must discard records first looks for an intact in-sync copy.
     fn request_resets(&mut self, cx: &mut ReplicaContext<'_>, records: &mut Vec<MetadataRecord>) {
         let broker_id = BrokerId(cx.config.node_id);
         self.corrupt.retain(|id, repair| {
@@ -929,7 +1035,7 @@ impl Replicas {
             }
 
             if repair.is_listed {
-                // An unclean election has made its log the partition's.
+                // It is repaired, or an unclean election has made its log the partition's.
                 if !state.recovery.corrupt.contains(&broker_id) {
                     return false;
                 }
@@ -943,11 +1049,54 @@ impl Replicas {
                 return true;
             }
 
+            let mut step = Rejoin::Reset;
+            if repair.is_listed && log.log_start() < log.log_end() {
+                let (Some(leader), Some(epoch)) = (state.leader, cx.broker_epoch) else { return true };
+                if log.is_truncating() || self.repairs.keeps_offline(*id) || records.len() >= RESETS_PER_SUBMISSION_MAX
+                {
+                    return true;
+                }
+
+                // A gap may be filled or deleted at any time, so an outline is used once.
+                let Some(outline) = repair.outline.take().filter(|it| it.leader_epoch == state.leader_epoch.0) else {
+                    if repair.describe_at <= cx.now.monotonic {
+                        repair.describe_at = cx.now.monotonic + Micros(PROPOSAL_RETRY.0 / 2);
+                        self.unsent_checks.push((*id, leader, Call::DescribeLog));
+                    }
+                    return true;
+                };
+
+                if rejoin::is_ahead(log, &outline, state.recovery.unclean_epoch) && !cx.accepts_loss(log) {
+                    let log = log_reports::range_of(log);
+                    let report =
+                        LogReport { topic_id, partition, leader_epoch: state.leader_epoch, log, has_waited: false };
+                    records.push(MetadataRecord::ReportLogs { broker_id, epoch, reports: [report].into() });
+                    return true;
+                }
+
+                step = rejoin::plan(log, &outline);
+                if step == Rejoin::Follow {
+                    records.push(MetadataRecord::ReplicaRepaired { broker_id, epoch, topic_id, partition });
+                    // The loss may also have hit its backlog.
+                    if log.has_backlog() {
+                        cx.logs.check_integrity(cx.now.monotonic, *id);
+                    }
+                    return true;
+                }
+            }
+
             // Only an in-sync replica is known to have every committed record.
             repair.source.take_if(|source| !state.isr.contains(source));
             if repair.source.is_none() {
                 let others = state.isr.iter().filter(|other| **other != broker_id);
-                self.unsent_checks.extend(others.map(|other| (*id, *other)));
+                self.unsent_checks.extend(others.map(|other| (*id, *other, Call::CheckReplica { broker: other.0 })));
+            } else if let Rejoin::Truncate(end) = step
+                && !repair.has_truncated
+            {
+                repair.has_truncated = true;
+                cx.log(LogLevel::Info, format!("fetching {}-{partition} again from offset {end}", log.topic()));
+                // After a failure, the replica is reset.
+                let _ = cx.logs.truncate(*id, end, cx.actions);
             } else if records.len() < RESETS_PER_SUBMISSION_MAX {
                 records.push(MetadataRecord::ResetReplica { broker_id, topic_id, partition, assigned_at });
             }

@@ -1,6 +1,6 @@
 //! Calls to the leader of a partition, on whichever shard and broker it is. Transactions use them to add partitions and to
 //! write markers, share groups to reach the share coordinator and dead-letter topics, and schedules to reach their targets.
-//! Only the call that precedes a repair may go to a follower.
+//! Only the calls of a repair may go to a follower.
 //!
 //! Invariants:
 //! - Every call gets exactly one result, within `CALL_TIMEOUT`. Nothing is retried here.
@@ -13,11 +13,13 @@ use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use bytes::Bytes;
 use corelog_base::io::{Action, ConnectId, Pieces};
-use corelog_base::types::{ConnectionId, Instant, Micros, ProducerEpoch, RequestId, ShardId};
+use corelog_base::types::{ConnectionId, Instant, Micros, Offset, ProducerEpoch, RequestId, ShardId};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
+use corelog_storage::compaction::repair::Excerpt;
 use corelog_storage::{Marker, PartitionId};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
@@ -82,6 +84,29 @@ pub enum Call {
     /// Like [`Self::ShareState`]. Needs [`corelog_metadata::Feature::ShareStateOwners`]. Boxed, because the size of the
     /// largest variant is part of the encoding of all.
     OwnedShareState(Box<OwnedShareState>),
+    /// To the replica on `broker`, in any role. Returns [`CallOutput::Excerpt`] or [`CallOutput::LacksUntil`]. Fails with
+    /// `KAFKA_STORAGE_ERROR` while the extent of its own corruption is unknown. Needs [`corelog_metadata::Feature::BatchRepair`].
+    ReadBatches {
+        /// The broker's id.
+        broker: i32,
+        /// The first offset.
+        from: Offset,
+        /// The size limit, which the first batch may exceed.
+        max_bytes: u32,
+    },
+    /// Returns [`CallOutput::Outline`]. Needs [`corelog_metadata::Feature::BatchRepair`].
+    DescribeLog,
+}
+
+/// The offsets and leader epochs of a leader's log.
+#[derive(Clone, Debug, PartialEq, Eq, Archive, Serialize, Deserialize)]
+pub struct LogOutline {
+    pub(crate) leader_epoch: i32,
+    pub(crate) offsets: Range<Offset>,
+    /// Each leader epoch with its first offset.
+    pub(crate) epochs: Vec<(i32, Offset)>,
+    /// The offsets that it has lost.
+    pub(crate) gaps: Vec<Range<Offset>>,
 }
 
 /// An operation on the state of a share partition whose group has an authenticated owner.
@@ -123,6 +148,12 @@ pub enum CallOutput {
     },
     /// The result of a leader's [`StateOperation::Read`], if the state has deferred keys.
     KeyedState(Box<KeyedState>),
+    /// The batches for [`Call::ReadBatches`].
+    Excerpt(Box<Excerpt>),
+    /// The replica cannot serve [`Call::ReadBatches`] below this offset.
+    LacksUntil(Offset),
+    /// The result of [`Call::DescribeLog`].
+    Outline(Box<LogOutline>),
 }
 
 /// Adds partitions to a transaction, or only checks that they were added (KIP-890). All succeed or fail together.
@@ -167,6 +198,8 @@ pub enum CallOwner {
     Metrics,
     /// A corrupt replica, and the broker that checks its own copy.
     Repair(PartitionId, BrokerId),
+    /// The repair of a segment.
+    Patch,
 }
 
 /// Identifies a received call, for [`PartitionRpc::respond`].
@@ -486,7 +519,9 @@ impl PartitionRpc {
             return self.results.push_back((owner, id, ErrorCode::UNKNOWN_TOPIC_OR_PARTITION));
         };
         let destination = match envelope.call {
-            Call::CheckReplica { broker } => LeaderShard::on(cx.image, BrokerId(broker), topic_id, partition),
+            Call::CheckReplica { broker } | Call::ReadBatches { broker, .. } => {
+                LeaderShard::on(cx.image, BrokerId(broker), topic_id, partition)
+            }
             _ => LeaderShard::of(cx.image, topic_id, partition),
         };
         let Some(leader) = destination else {
@@ -586,6 +621,8 @@ mod tests {
             | Call::CheckReplica { .. }
             | Call::DeliverScheduled { .. }
             | Call::OwnedShareState(_)
+            | Call::ReadBatches { .. }
+            | Call::DescribeLog
             | Call::ShareState {
                 operation:
                     StateOperation::Create { .. }
@@ -613,6 +650,11 @@ mod tests {
         let marker =
             Marker { producer_id: 7, producer_epoch, coordinator_epoch: 8, is_commit: true, transaction_version: 2 };
         let owned = OwnedShareState { key: key.clone(), operation: StateOperation::Delete, user: "user".into() };
+        let excerpt =
+            Excerpt { batches: vec![7, 8], complete_end: Offset(3), compacted_end: Offset(4), first_dirty: Offset(5) };
+        let gaps = vec![Offset(6)..Offset(7), Offset(8)..Offset(9)];
+        let outline =
+            LogOutline { leader_epoch: 3, offsets: Offset(4)..Offset(10), epochs: vec![(1, Offset(5))], gaps };
         let samples = [
             ("add partitions", request(Call::AddPartitions(add))),
             ("write marker", request(Call::WriteMarker { marker })),
@@ -632,13 +674,23 @@ mod tests {
             ("share state output", PeerCalls::Output(id, CallOutput::ShareState(state))),
             ("keyed state output", PeerCalls::Output(id, CallOutput::KeyedState(keyed))),
             ("log bounds output", PeerCalls::Output(id, CallOutput::LogBounds { start: 3, high_watermark: 4 })),
+            ("read batches", request(Call::ReadBatches { broker: 7, from: Offset(8), max_bytes: 9 })),
+            ("describe log", request(Call::DescribeLog)),
+            ("excerpt output", PeerCalls::Output(id, CallOutput::Excerpt(excerpt.into()))),
+            ("lacks output", PeerCalls::Output(id, CallOutput::LacksUntil(Offset(3)))),
+            ("outline output", PeerCalls::Output(id, CallOutput::Outline(outline.into()))),
         ];
         let frames = samples.map(|(label, calls)| {
             let (PeerCalls::Requests { .. }
             | PeerCalls::Responses(_)
             | PeerCalls::Output(
                 _,
-                CallOutput::ShareState(_) | CallOutput::LogBounds { .. } | CallOutput::KeyedState(_),
+                CallOutput::ShareState(_)
+                | CallOutput::LogBounds { .. }
+                | CallOutput::KeyedState(_)
+                | CallOutput::Excerpt(_)
+                | CallOutput::LacksUntil(_)
+                | CallOutput::Outline(_),
             )) = calls;
             let Piece::Memory(frame) = protocol::header(MessageKind::Rpc, &calls, 0) else { panic!("a file range") };
             let (decoded, _) = protocol::split_header::<PeerCalls>(&frame.slice(4..)).unwrap();

@@ -246,8 +246,6 @@ pub enum Fault {
     SnapshotDisk,
     /// Corrupts a sealed segment.
     Corrupt,
-    /// Asserts that all three replicas still have their corrupt segments, and then repairs that of the target.
-    RestoreSegment,
     /// Starts a node that is not yet a member.
     Join,
     /// Drains, stops and unregisters a broker.
@@ -266,7 +264,7 @@ impl Fault {
     pub const SINGLE_NODE_KINDS: usize = 13;
 
     /// Report labels of all fault kinds.
-    pub const KINDS: [&str; 27] = [
+    pub const KINDS: [&str; 26] = [
         "fault: clean shutdown",
         "fault: kill",
         "fault: power cut",
@@ -290,7 +288,6 @@ impl Fault {
         "fault: slow disk",
         "limited disk",
         "availability check",
-        "segment restored",
         "forced quorum",
         "disk changed",
         "disk saved",
@@ -320,10 +317,9 @@ impl Fault {
             Self::SlowDisk(..) => 20,
             Self::LimitDisk(_) => 21,
             Self::ExpectCommits(_) => 22,
-            Self::RestoreSegment => 23,
-            Self::ForceQuorum { .. } => 24,
-            Self::ChangeDisk(..) => 25,
-            Self::SnapshotDisk => 26,
+            Self::ForceQuorum { .. } => 23,
+            Self::ChangeDisk(..) => 24,
+            Self::SnapshotDisk => 25,
         }]
     }
 }

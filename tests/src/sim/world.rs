@@ -8,6 +8,7 @@
 mod broker;
 mod clients;
 mod cluster;
+mod corruption;
 mod disk_changes;
 mod faults;
 mod forced_quorum;

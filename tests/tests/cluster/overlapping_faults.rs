@@ -13,7 +13,7 @@ use corelog_tests::harness::wait_until;
 use crate::values;
 
 /// Starts a cluster with the partition `t-0`. Returns its replicas, the leader first.
-fn start(nodes: i32, replicas: i16, min_isr: i16) -> (Cluster, Vec<i32>) {
+pub(crate) fn start(nodes: i32, replicas: i16, min_isr: i16) -> (Cluster, Vec<i32>) {
     let cluster = Cluster::start(nodes);
     let mut client = ClusterClient::new(&cluster.bootstrap());
     client.wait_for_brokers(&cluster.ids());
@@ -26,12 +26,12 @@ fn start(nodes: i32, replicas: i16, min_isr: i16) -> (Cluster, Vec<i32>) {
     (cluster, partition.replicas)
 }
 
-fn client_of(cluster: &Cluster, id: i32) -> ClusterClient {
+pub(crate) fn client_of(cluster: &Cluster, id: i32) -> ClusterClient {
     ClusterClient::new(&cluster.node(id).bootstrap())
 }
 
 /// Produces 20 records, each in a commit of its own.
-fn produce_singly(cluster: &Cluster, id: i32) -> Vec<String> {
+pub(crate) fn produce_singly(cluster: &Cluster, id: i32) -> Vec<String> {
     let expected = values("v", 20);
     let mut client = client_of(cluster, id);
     for value in expected.chunks(1) {
@@ -41,7 +41,7 @@ fn produce_singly(cluster: &Cluster, id: i32) -> Vec<String> {
 }
 
 /// Flips a bit of a record in the journal of a stopped node.
-fn flip_bit(node: &Broker, value: &str) {
+pub(crate) fn flip_bit(node: &Broker, value: &str) {
     for file in fs::read_dir(node.data_dir().join("shard-0")).unwrap() {
         let path = file.unwrap().path();
         let mut bytes = fs::read(&path).unwrap();
@@ -54,7 +54,7 @@ fn flip_bit(node: &Broker, value: &str) {
 }
 
 /// Kills all nodes, so that none can react to the end of another.
-fn kill_all(cluster: &mut Cluster) {
+pub(crate) fn kill_all(cluster: &mut Cluster) {
     for id in cluster.ids() {
         cluster.node(id).signal(nix::sys::signal::Signal::SIGSTOP);
     }
@@ -63,7 +63,7 @@ fn kill_all(cluster: &mut Cluster) {
     }
 }
 
-fn restart_together(cluster: &mut Cluster, ids: &[i32]) {
+pub(crate) fn restart_together(cluster: &mut Cluster, ids: &[i32]) {
     for &id in ids {
         let address = cluster.address(id);
         cluster.node_mut(id).respawn(address);
@@ -74,7 +74,7 @@ fn restart_together(cluster: &mut Cluster, ids: &[i32]) {
 }
 
 /// Runs the command line against a node, and returns its output.
-fn corelog(node: &Broker, arguments: &str) -> String {
+pub(crate) fn corelog(node: &Broker, arguments: &str) -> String {
     let mut command = Command::new(binary());
     let output = command.args(arguments.split(' ')).env("CORELOG_BOOTSTRAP", node.bootstrap()).output().unwrap();
     eprint!("{}", String::from_utf8_lossy(&output.stderr));

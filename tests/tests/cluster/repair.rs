@@ -1,5 +1,7 @@
 //! Replicas repair themselves from the other brokers.
 
+mod batches;
+
 use std::fs;
 
 use corelog_storage::superblock::PATHS;
@@ -40,15 +42,14 @@ fn assert_repaired(cluster: &mut Cluster, id: i32, original: &[u8]) {
 }
 
 #[test]
-fn leader_with_a_corrupt_segment_steps_down_and_rejoins() {
+fn leader_with_a_corrupt_segment_repairs_it() {
     let (mut cluster, mut client, expected, original) = cold_cluster();
     let leader = client.wait_in_sync("t", 3)[0].leader.unwrap();
     let mut corrupt = original.clone();
     corrupt[original.len() / 4] ^= 1;
     fs::write(cluster.node(leader).data_dir().join(SEGMENT), corrupt).unwrap();
     assert!(client.read("t", 0, expected.len()) == expected);
-    cluster.node(leader).stderr_when(|log| log.contains("t-0 is corrupt: repairing it"));
-    ClusterClient::new(&cluster.node(leader).bootstrap()).wait_for_partitions("t", |it| it.leader != Some(leader));
+    cluster.node(leader).stderr_when(|log| log.contains("repaired topics/t-0/"));
     assert_repaired(&mut cluster, leader, &original);
 }
 

@@ -15,6 +15,7 @@ mod indexes;
 mod journal_shrinking;
 mod log_dirs;
 mod model;
+mod repair;
 mod replicas;
 mod resharding;
 mod stale_dir;

@@ -110,6 +110,12 @@ groups:
         labels: { severity: critical }
         annotations:
           summary: "{{ $labels.instance }} has {{ $value }} corrupt files."
+      - alert: CorelogUnrepairedRecords
+        expr: corelog_unrepaired_offsets{job=~"corelog.*"} > 0
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "Offsets {{ $labels.offsets }} of {{ $labels.topic }}-{{ $labels.partition }} are corrupt on {{ $labels.instance }}, and no intact copy was found."
       - alert: CorelogObjectStoreErrors
         expr: sum by (job, instance) (rate(corelog_shard_remote_errors_total{job=~"corelog.*"}[5m])) > 0
         for: 10m

@@ -2,6 +2,7 @@
 
 mod admin;
 mod elect;
+mod give_up;
 mod health;
 mod info;
 mod log_dirs;
@@ -74,6 +75,8 @@ enum ClusterCommand {
     },
     /// Return leaderships to the preferred replicas, or give offline partitions a leader
     ElectLeaders(elect::Elect),
+    /// Drop the corrupt records of a topic that have no intact copy, so that consumers can pass them
+    GiveUp(give_up::GiveUp),
     /// Allow new replicas on a drained node again
     Uncordon(Node),
     /// Remove a drained node from the cluster and its metadata quorum
@@ -108,6 +111,7 @@ impl Cluster {
                 options.run(&mut admin()?, task, self.json)
             }
             ClusterCommand::ElectLeaders(elect) => elect.run(&mut admin()?, self.json),
+            ClusterCommand::GiveUp(give_up) => give_up.run(&mut admin()?, self.json),
             ClusterCommand::Uncordon(node) => membership::uncordon(&mut admin()?, node.id, self.json),
             ClusterCommand::Remove(node) => membership::remove(&mut admin()?, node.id, self.json),
             ClusterCommand::Info => info::run(&mut admin()?, self.json),

@@ -304,8 +304,10 @@ fn dashboard_and_alerts_work_in_prometheus() {
     let mut queries = [dashboard_queries(), selectors(&rules)].concat();
     // These nodes use neither TLS nor OAuth. tests/clients/suites/credentials.rs compares those names with the rules.
     queries.retain(|query| !query.starts_with("corelog_tls_") && !query.starts_with("corelog_jwks_"));
-    // No node is demoted. tests/tests/cluster/healing.rs reads that series.
-    queries.retain(|query| !query.starts_with("corelog_broker_demoted"));
+    // No node is demoted or corrupt. The cluster tests in healing.rs and repair/batches.rs read those series.
+    queries.retain(|query| {
+        !query.starts_with("corelog_broker_demoted") && !query.starts_with("corelog_unrepaired_offsets")
+    });
     assert!(queries.len() > 70, "{queries:#?}");
     for expression in &queries {
         eventually(|| query(address, expression)?.first().map(drop).ok_or(format!("no data: {expression}")));

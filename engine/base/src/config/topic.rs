@@ -12,6 +12,7 @@ use alloc::format;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use corelog_wire::compression::Compression;
 use corelog_wire::limits::FRAME_BYTES_MAX_DEFAULT;
@@ -26,6 +27,25 @@ use super::error::{ConfigError, ConfigErrorKind};
 use super::key::{ConfigKey, Effect, Value, out_of_range, set_defaults};
 use crate::limits;
 use crate::types::Durability;
+
+/// The topic config that allows brokers to drop corrupt records without an intact copy.
+pub const LOST_OFFSETS_CONFIG: &str = "corelog.lost.offsets";
+
+/// Parses the value of [`LOST_OFFSETS_CONFIG`].
+fn parse_lost_offsets(text: &str) -> Option<Vec<(i32, Range<i64>)>> {
+    let mut ranges = Vec::new();
+    for item in text.split_terminator(',') {
+        let (partition, offsets) = item.trim().split_once(':')?;
+        let (first, last) = offsets.split_once('-')?;
+        let partition = partition.parse().ok()?;
+        let offsets = first.parse().ok()?..last.parse::<i64>().ok()?.checked_add(1)?;
+        if partition < 0 || offsets.is_empty() {
+            return None;
+        }
+        ranges.push((partition, offsets));
+    }
+    Some(ranges)
+}
 
 /// `cleanup.policy`. With neither flag set, records are kept forever.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -212,6 +232,8 @@ pub struct TopicConfig {
     pub durability: Durability,
     /// `corelog.migration.active`: only imports change the log.
     pub is_migrating: bool,
+    /// [`LOST_OFFSETS_CONFIG`]: partition indexes, each with offsets that the operator has given up.
+    pub lost_offsets: Vec<(i32, Range<i64>)>,
     /// Tiered storage.
     pub tiering: TieringConfig,
     /// Scheduled delivery.
@@ -255,6 +277,7 @@ impl TopicConfig {
             trusts_producers: false,
             durability: Durability::Fsync,
             is_migrating: false,
+            lost_offsets: Vec::new(),
             tiering: TieringConfig::default(),
             schedule: ScheduleConfig::default(),
             bounds,

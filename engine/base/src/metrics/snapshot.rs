@@ -82,6 +82,8 @@ pub struct MetricsSnapshot {
     pub control: Option<ControlStats>,
     /// From the control plane: the id of each demoted broker, and the reason.
     pub demotions: Vec<(i32, String)>,
+    /// From the control plane: the topic, partition and offsets of this node's corrupt records that it could not repair.
+    pub unrepaired: Vec<(String, i32, core::ops::Range<i64>)>,
     /// Cluster-wide values, reported only by the active controller.
     pub cluster: Option<ClusterStats>,
     /// Sum over all partitions, including deleted ones.

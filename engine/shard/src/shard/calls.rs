@@ -72,7 +72,11 @@ fn deliver_result(server: &mut KafkaServer, env: &mut Env<'_>, owner: CallOwner,
         }
         CallOwner::Repair(log, broker) => {
             let (replicas, mut cx) = env.cx.replication();
-            replicas.handle_replica_checked(&mut cx, log, broker, code);
+            replicas.handle_replica_checked(&mut cx, log, broker, code, output);
+        }
+        CallOwner::Patch => {
+            let (replicas, mut cx) = env.cx.replication();
+            replicas.handle_batches_read(&mut cx, id, code, output);
         }
         CallOwner::Request(request, entry) => server.handle_call_result(env, request, entry, code),
     }
@@ -90,7 +94,8 @@ fn send(env: &mut Env<'_>) {
 /// Returns the replica that a call is for, if it is in the role and the leader epoch that the sender expected.
 fn find_callee(cx: &Context<'_>, envelope: &Envelope) -> Option<PartitionId> {
     let id = cx.partitions.find(TopicId(envelope.topic_id), envelope.partition)?;
-    let has_role = cx.partitions.is_leader(id) || matches!(envelope.call, Call::CheckReplica { .. });
+    let has_role =
+        cx.partitions.is_leader(id) || matches!(envelope.call, Call::CheckReplica { .. } | Call::ReadBatches { .. });
     let has_epoch = cx.partitions.replica(id).leader_epoch().0 == envelope.leader_epoch;
     (has_role && has_epoch && !cx.partitions.is_stopping()).then_some(id)
 }
@@ -120,6 +125,17 @@ fn run(env: &mut Env<'_>, ticket: CallTicket, envelope: Envelope) -> Result<(), 
             let (replicas, mut replica_cx) = cx.replication();
             replicas.check_replica(&mut replica_cx, log)?;
             cx.calls.respond(ticket, ErrorCode::NONE);
+        }
+        Call::ReadBatches { from, max_bytes, .. } => {
+            let (replicas, mut replica_cx) = cx.replication();
+            if let Some(output) = replicas.read_batches(&mut replica_cx, log, ticket, from, max_bytes)? {
+                cx.calls.respond_with(ticket, output);
+            }
+        }
+        Call::DescribeLog => {
+            let (replicas, replica_cx) = cx.replication();
+            let output = replicas.describe_log(&replica_cx, log);
+            cx.calls.respond_with(ticket, output);
         }
         Call::LogBounds => {
             let replica = cx.partitions.replica(log);

@@ -374,6 +374,16 @@ fn healing(page: &Page, control: &ControlStats, out: &mut Families<'_>) -> Resul
         }
     }
 
+    let mut family =
+        out.gauge("corelog_unrepaired_offsets", "Corrupt offsets of this node for which it has found no intact copy.")?;
+    for (topic, index, offsets) in page.snapshots().flat_map(|(_, reactor)| &reactor.shard.unrepaired) {
+        let range = format!("{}-{}", offsets.start, offsets.end - 1);
+        family.sample(
+            &[("topic", topic), ("partition", &index.to_string()), ("offsets", &range)],
+            offsets.end.abs_diff(offsets.start),
+        )?;
+    }
+
     out.gauge(
         "corelog_node_latency_seconds",
         "The latency by which the controller compares this node with its peers.",

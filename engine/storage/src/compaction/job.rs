@@ -19,15 +19,13 @@ use crate::compaction::output::Output;
 use crate::compaction::replacement::Replacement;
 use crate::compaction::source::{AbortedStage, Source, SourceItem};
 use crate::compaction::transactions::Transactions;
-use crate::compaction::{CompactionContext, Pacer, RETRY_DELAY, filter, replacement, selection};
-use crate::journal::{EntryKind, NewEntry};
+use crate::compaction::{CompactionContext, Pacer, RETRY_DELAY, filter, replacement, selection, swap};
 use crate::log::aborted_search::AbortedSearch;
 use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::partition_log::PartitionLog;
-use crate::read::ReadContext;
 use crate::submit::opened_files;
 use crate::writeback::steps::is_retriable;
-use crate::{Durability, PartitionId, StorageError};
+use crate::{PartitionId, StorageError};
 
 /// Decompression limit: the limit for produced batches, plus timestamp deltas widened by an earlier compaction.
 const CLEANED_BYTES_MAX: usize = DECOMPRESSED_BATCH_BYTES_MAX_DEFAULT + 8 * BATCH_RECORDS_MAX_DEFAULT;
@@ -251,7 +249,7 @@ impl CompactionJob {
             SourceItem::Read(len) => return self.read_source(now, len, pacer, cx),
             SourceItem::End => return self.segment_ended(now, pacer, cx),
             SourceItem::Corrupt(reason) => {
-                cx.events.corrupt.push(self.id);
+                cx.events.report_corrupt(self.id, self.source.segment);
                 return StepResult::Failed(reason);
             }
         };
@@ -462,36 +460,19 @@ impl CompactionJob {
         let is_expiring = output.expired_end.is_some();
         let is_last = self.groups.len() == 1;
         let first_dirty = if is_last { self.offset_map.latest() + 1 } else { p.compaction.first_dirty };
-        let replacement = Replacement::new(output.number, &output.segment, first_dirty);
-        let payload = replacement.encode();
-
-        let is_free = p.lock.admits(Holder::Compaction) && cx.slots.has_capacity();
-        if !is_free || !cx.journal.has_reserve(payload.len()) || cx.write_back.is_before_checkpoint() {
+        let replacement = Replacement::new(output.number, &output.segment, first_dirty.max(p.compaction.first_dirty));
+        let sources = group.clone();
+        let Some(sequence) = swap::journal(self.id, &replacement, cx) else {
             pacer.wake_at(now.monotonic + RETRY_DELAY);
             return StepResult::Wait;
-        }
-
-        let entry = NewEntry {
-            kind: EntryKind::Replaced,
-            level: Durability::Fsync,
-            topic_id: p.topic_id().0,
-            partition: p.index(),
-            leader_epoch: p.leader_epoch(),
-            base_offset: replacement.segment.base_offset,
-            last_offset: Offset(replacement.number as i64),
-            segment_base_offset: replacement.segment.base_offset,
-            payload_crc: crc32c::crc32c(&payload),
         };
-        let sources = group.clone();
-        let placed = cx.journal.append(entry, &[&payload]);
-        cx.write_back.track(placed.ordinal, self.id);
 
         // The replacement can no longer be aborted, so subscriptions must take it into account.
         let compacted_end = replacement.segment.next_offset.max(self.offset_map.latest() + 1);
         cx.partitions[self.id].begin_replacement(compacted_end, is_expiring);
 
         self.lock = Some(cx.slots.acquire(&mut cx.partitions[self.id], Holder::Compaction));
-        self.stage = CompactionStage::Journaled { sequence: placed.sequence, replacement, sources, done: 0 };
+        self.stage = CompactionStage::Journaled { sequence, replacement, sources, done: 0 };
         StepResult::Wait
     }
 
@@ -515,12 +496,8 @@ impl CompactionJob {
             return StepResult::Wait;
         }
 
-        p.compaction.is_swapping = true;
-        p.compaction.file_generation += 1;
         let steps = replacement.steps(p, sources).split_off(*done);
-        for base in sources {
-            cx.reads.segment_removed(self.id, *base);
-        }
+        swap::begin(p, sources, cx.reads);
         self.writing = Some(submit_write(steps, cx));
         let sequence = *sequence;
         let replacement = replacement.clone();
@@ -533,18 +510,6 @@ impl CompactionJob {
     fn unlock(&mut self, cx: &mut CompactionContext<'_>) {
         let lock = self.lock.take().expect("the job holds the lock");
         cx.slots.release(lock, cx.partitions, cx.removals);
-    }
-
-    /// Installs the compacted segment in memory after the file swap.
-    fn segments_replaced(id: PartitionId, replacement: &Replacement, cx: &mut CompactionContext<'_>) {
-        cx.partitions.has_deleted_records = true;
-        let Some(p) = cx.partitions.get_mut(id) else { return };
-        p.replace_segments(replacement).expect("the job held the partition's slot");
-        // Cached batches have the byte positions of the old segments.
-        cx.tails.drop_before(p, replacement.segment.next_offset);
-        p.end_replacement();
-
-        cx.reads.segments_replaced(p, &mut ReadContext { io: cx.io.reborrow(), events: cx.events });
     }
 
     /// Handles the completion of the read or write in flight. Fails if a journaled replacement cannot be completed.
@@ -578,7 +543,7 @@ impl CompactionJob {
                 return Ok(abort(&error, cx));
             }
             (CompactionStage::Swapping { replacement, .. }, Ok(_)) => {
-                Self::segments_replaced(self.id, &replacement, cx);
+                swap::finish(self.id, Some(&replacement), cx);
                 self.groups.pop_front();
                 if cx.partitions.get(self.id).is_none() {
                     return Ok(StepResult::Aborted);
@@ -642,7 +607,7 @@ impl CompactionJob {
                     return StepResult::Aborted;
                 }
                 if is_data_error(&error) {
-                    cx.events.corrupt.push(self.id);
+                    cx.events.report_corrupt(self.id, self.source.segment);
                 }
                 abort(&error, cx)
             }

@@ -154,6 +154,15 @@ impl Replacement {
     }
 }
 
+/// Returns the steps that rename a repaired segment into place. Its transaction index stays.
+pub(super) fn repair_steps(p: &PartitionLog, base_offset: Offset, number: u64) -> Vec<Step> {
+    let dir = p.dir();
+    let mut steps =
+        Vec::from(["index", "timeindex", "log"].map(|extension| rename(&dir, base_offset, extension, number)));
+    steps.push(Step::SyncDir { path: dir });
+    steps
+}
+
 fn rename(dir: &str, base_offset: Offset, extension: &str, number: u64) -> Step {
     Step::Rename {
         from: paths::cleaned_file(dir, base_offset, extension, number),
@@ -206,7 +215,11 @@ impl PartitionLog {
         let no_such_segments =
             || ReplacementError::NoSuchSegments(replacement.number, new.base_offset, new.next_offset - 1);
         let first = self.segments.iter().position(|s| s.base_offset == new.base_offset).ok_or_else(no_such_segments)?;
-        let last = self.segments.iter().position(|s| s.next_offset == new.next_offset).ok_or_else(no_such_segments)?;
+
+        // A repair may extend a segment over the gap that follows it.
+        let reaches_next = self.segments.get(first + 1).is_some_and(|next| next.base_offset == new.next_offset);
+        let last = self.segments.iter().position(|s| s.next_offset == new.next_offset);
+        let last = if reaches_next { first } else { last.ok_or_else(no_such_segments)? };
         let is_sealed = new.next_offset <= self.flushed.segment;
         let is_next = replacement.number > self.compaction.cleanings;
         if first > last || !is_sealed || !is_next {
@@ -217,8 +230,11 @@ impl PartitionLog {
         self.segments.insert(first, Segment { aborted: replacement.aborted, ..new.restore() });
 
         self.compaction.cleanings = replacement.number;
-        self.compaction.first_dirty = self.compaction.first_dirty.max(replacement.first_dirty);
-        self.compaction.raise_compacted_end(new.next_offset.max(replacement.first_dirty));
+        self.compaction.first_dirty = replacement.first_dirty;
+        if self.config.cleanup_policy.compact || replacement.first_dirty > Offset(0) {
+            self.compaction.raise_compacted_end(new.next_offset.max(replacement.first_dirty));
+        }
+        self.holes.retain(|hole| !sources.contains(&hole.segment));
         Ok(sources)
     }
 }

@@ -12,6 +12,7 @@ use alloc::collections::VecDeque;
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
+use core::ops::Range;
 
 use corelog_base::config::TopicConfig;
 use corelog_base::metrics::PartitionCounts;
@@ -27,7 +28,7 @@ use crate::log::compaction_state::CompactionState;
 use crate::log::directory_lock::{DirectoryLock, Holder};
 use crate::log::leader_epochs::LeaderEpochs;
 use crate::log::producer_state::{BatchKind, LastWrite, Producer, ProducerBatch, ProducerState};
-use crate::log::segment::{AppendedToSegment, Segment};
+use crate::log::segment::{AppendedToSegment, Hole, Segment};
 use crate::log::tail::{Batch, ChunkPool, Tail};
 use crate::log::unstable::UnstableMarkers;
 use crate::{AckPoint, FlushPoint, JournalWatermarks, PartitionId, Slices, paths};
@@ -110,6 +111,8 @@ pub struct PartitionLog {
     unflushed_records: u64,
     /// Compaction progress.
     pub(crate) compaction: CompactionState,
+    /// The corrupt parts of sealed segments that a repair has found. Those of one segment are in order.
+    pub(crate) holes: Vec<Hole>,
     /// The newest journaled log start offset that is not yet durable.
     pub(crate) log_start_pending: Option<(Offset, AckPoint)>,
     /// The segments in the object store, as recorded in the metadata.
@@ -317,6 +320,24 @@ impl PartitionLog {
         &self.compaction
     }
 
+    /// Returns the corrupt parts of segments that a repair has found.
+    pub fn holes(&self) -> &[Hole] {
+        &self.holes
+    }
+
+    /// Returns the known hole in which a read from `offset` would fail.
+    pub fn hole_at(&self, offset: Offset) -> Option<&Hole> {
+        self.holes.iter().find(|hole| hole.offsets.contains(&offset) && !self.is_cached(offset))
+    }
+
+    /// Iterates over the offsets that belong to no segment, as recovery leaves them where the journal has lost batches.
+    pub fn gaps(&self) -> impl Iterator<Item = Range<Offset>> {
+        let ends = core::iter::once(self.log_start).chain(self.segments.iter().map(|segment| segment.next_offset));
+        ends.zip(&self.segments)
+            .map(|(end, next)| end.max(self.log_start)..next.base_offset)
+            .filter(|gap| !gap.is_empty())
+    }
+
     /// Returns the traffic counters.
     #[inline]
     pub fn counts(&self) -> &PartitionCounts {
@@ -390,6 +411,7 @@ impl PartitionLog {
             applies_retention: true,
             unflushed_records: 0,
             compaction: CompactionState::default(),
+            holes: Vec::new(),
             log_start_pending: None,
             remote: None,
             remote_bytes: 0,
@@ -1005,6 +1027,7 @@ impl PartitionLog {
             self.written_back(FlushPoint::begin(first));
         }
         self.backlog.drop_before(first);
+        self.holes.retain(|hole| hole.segment >= first);
         self.tail.drop_before(first, pool);
         self.epochs.drop_before(self.log_start);
         deleted

@@ -3,6 +3,8 @@
 //! A segment is *sealed* once it is fully written back, truncated to its length and synced. Later segments are at least
 //! partly in the backlog or the tail cache. The last one is *active* and receives appends.
 
+use core::ops::Range;
+
 use corelog_base::types::{Instant, Offset};
 
 use crate::log::aborted::AbortedSummary;
@@ -140,6 +142,17 @@ impl Segment {
     pub fn relative(&self, offset: Offset) -> u32 {
         u32::try_from(offset - self.base_offset).expect("a segment spans fewer than 2^31 offsets and holds this one")
     }
+}
+
+/// A part of a segment file that has no valid batch.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Hole {
+    /// Base offset of the segment.
+    pub segment: Offset,
+    /// The positions between the valid batches before and after it.
+    pub bytes: Range<u64>,
+    /// The offsets between those batches.
+    pub offsets: Range<Offset>,
 }
 
 /// The batch metadata passed to [`Segment::append`].

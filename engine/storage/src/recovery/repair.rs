@@ -1,7 +1,7 @@
 //! Accepting data loss at startup, by the operator's choice or because other replicas have the data.
 //!
 //! In a cluster, a loss is recorded in the [`crate::repair_marker`] before anything is discarded. The affected replicas keep
-//! their other records until another copy is verified, and then fetch their logs again. If it is unknown which are affected, also after a restart
+//! their other records and fetch the lost ones. If it is unknown which are affected, also after a restart
 //! before the loss was reported, all replicas of this broker are. Lost metadata is never accepted automatically.
 
 use alloc::collections::BTreeSet;

@@ -13,6 +13,7 @@ use corelog_metadata::ids::BrokerId;
 use super::partition_dirs::UnclaimedDirs;
 use super::shard_files::RecoveredShard;
 use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
+use crate::compaction::repair::REWRITE_MARKER;
 use crate::compaction::replacement;
 use crate::journal::{FileSet, Journal};
 use crate::log::backlog::Span;
@@ -123,7 +124,7 @@ pub(super) fn report_lost_backlog(recovery: &mut Recovery<'_>, log: &PartitionLo
     let end = spans.get(last + 2).map_or(log.log_end(), |span| span.offset);
     recovery.report.warn(format!(
         "{}-{} may have lost records between offsets {} and {end}, which consumers cannot pass; unless it has other \
-         replicas, move their offsets to {end}, or delete the records before it",
+         replicas, move their offsets to {end}, or drop the lost ones with `corelog cluster give-up`",
         log.topic(),
         log.index(),
         first.offset
@@ -135,10 +136,11 @@ pub(super) fn remove_orphaned_files(
     recovery: &mut Recovery<'_>,
     shards: &mut [(ShardTopology, LogStore)],
 ) -> Result<(), StartError> {
+    let has_repaired = recovery.disk.list("").map_err(start_error)?.iter().any(|entry| entry.name == REWRITE_MARKER);
+    let may_have_outputs =
+        |p: &PartitionLog| has_repaired || p.config().cleanup_policy.compact || p.compaction().cleanings > 0;
     for (_, logs) in shards {
-        for p in
-            logs.iter().filter(|p| p.has_dir() && (p.config().cleanup_policy.compact || p.compaction().cleanings > 0))
-        {
+        for p in logs.iter().filter(|p| p.has_dir() && may_have_outputs(p)) {
             let entries = recovery.disk.list(&p.dir()).map_err(start_error)?;
             let steps = replacement::recovery_steps(p, entries.iter().map(|entry| entry.name.as_str()));
             if !steps.is_empty() {
@@ -152,6 +154,10 @@ pub(super) fn remove_orphaned_files(
             recovery.disk.run(Step::RemoveFile { path }).map_err(start_error)?;
         }
         logs.resume_deletions();
+    }
+
+    if has_repaired {
+        recovery.disk.run(Step::RemoveFile { path: REWRITE_MARKER.into() }).map_err(start_error)?;
     }
     Ok(())
 }

@@ -184,7 +184,8 @@ impl Prefix {
         let snapshot = producer_snapshot::restore(data, log.segments[at].base_offset);
 
         // Compaction may have removed the markers of the snapshot's open transactions, but only after their records.
-        let is_compacted = log.segments.range(at..=log.segment_of(self.end).max(at)).any(|s| s.cleaned > 0);
+        let is_compacted = log.compaction.compacted_end > Offset(0)
+            && log.segments.range(at..=log.segment_of(self.end).max(at)).any(|s| s.cleaned > 0);
         if at > 0 && snapshot.as_ref().is_none_or(|state| is_compacted && state.open_transactions() > 0) {
             self.segment = Segment::new(log.segments[at - 1].base_offset, 0);
             return;

@@ -260,7 +260,7 @@ impl Copier {
             let path = log.segment_path(segment);
             let message = format!("the journal's copy of {path} is corrupt after byte {from}; writing it as it is");
             cx.io.log(LogLevel::Error, message);
-            cx.events.corrupt.push(id);
+            cx.events.report_corrupt(id, segment);
         } else if !data.has_all_files {
             let path = log.segment_path(segment);
             let message = format!("the journal's copy of the indexes or the producer snapshot of {path} is corrupt");

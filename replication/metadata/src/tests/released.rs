@@ -83,12 +83,18 @@ fn released_encodings_are_unchanged() {
     corelog_harness::formats::assert_encodings_unchanged("metadata", samples);
 }
 
-fn recovery_records() -> [(&'static str, MetadataRecord); 1] {
+fn recovery_records() -> [(&'static str, MetadataRecord); 3] {
     let partition = PartitionIndex(1);
     let broker_id = BrokerId(2);
     let log = LogRange { start: 3, end: 4, last_epoch: LeaderEpoch(5) };
     let reports = vec![LogReport { topic_id: TOPIC, partition, leader_epoch: LeaderEpoch(6), log, has_waited: true }];
-    [("report logs", MetadataRecord::ReportLogs { broker_id, epoch: BrokerEpoch(11), reports })]
+    let epoch = BrokerEpoch(11);
+    let ranges = vec![crate::UnrepairedRange { start: 3, end: 4, is_lost: true }];
+    [
+        ("report logs", MetadataRecord::ReportLogs { broker_id, epoch, reports }),
+        ("replica repaired", MetadataRecord::ReplicaRepaired { broker_id, epoch, topic_id: TOPIC, partition }),
+        ("unrepaired", MetadataRecord::Fact(crate::Fact::Unrepaired((broker_id, (TOPIC, partition)), Some(ranges)))),
+    ]
 }
 
 fn shard_records() -> [(&'static str, MetadataRecord); 2] {

@@ -82,6 +82,8 @@ fn to_configs(fact: &Fact) -> Vec<MetadataRecord> {
         Fact::KafkaFeatures(levels) => {
             config(CLUSTER, "#kafka.features", join(levels, ",", |(name, level)| format!("{name}={level}")))
         }
+        // Published only once all nodes are upgraded.
+        Fact::Unrepaired(..) => return Vec::new(),
         Fact::OfflineReplicas(id, offline) => {
             let parts = offline.as_ref().map(offline_parts).unwrap_or_default();
             let numbers = 0..limits::OFFLINE_REPLICAS_MAX / OFFLINE_REPLICAS_PER_KEY;

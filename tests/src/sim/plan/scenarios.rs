@@ -35,7 +35,7 @@ pub enum Scenario {
     PowerLoss,
     /// The leader returns with an empty disk
     EmptyDisk,
-    /// Each replica has another corrupt segment, until one of them is restored
+    /// The segments of all replicas are corrupted again and again, beside crashes and elections
     AllReplicasCorrupt,
     /// A disk loses records, a clock jumps or a disk fills up during maintenance, an outage or a demotion, and nothing is lost
     OverlappingFaults,
@@ -196,8 +196,12 @@ impl Scenario {
             Self::PowerLoss => vec![(2_000, ALL, restart(PowerCut, 500, 0)), (6_000, ALL, restart(PowerCut, 500, 200))],
             Self::EmptyDisk => vec![(2_000, Target::Leader, Fault::Wipe(ms(50)))],
             Self::AllReplicasCorrupt => {
-                let corrupt = (0..3).map(|n| (8_000, broker(n), Fault::Corrupt));
-                corrupt.chain([(14_000, broker(1), Fault::RestoreSegment)]).collect()
+                let corrupt = (0..9).map(|n| (4_000 + n, broker(n % 3), Fault::Corrupt));
+                let crashes = [
+                    (4_700, Target::Leader, restart(PowerCut, 300, 0)),
+                    (5_500, Target::Follower(0), restart(Killed, 100, 0)),
+                ];
+                repeat(3, 2_300, &corrupt.chain(crashes).collect::<Vec<_>>())
             }
             Self::RollingRestart => {
                 (0..6).map(|n| (1_000 + 1_500 * n, Target::Node(n as usize), restart(Stopped, 200, 0))).collect()

@@ -4,12 +4,10 @@ use std::time::Duration;
 
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::quorum::Role;
-use corelog_storage::paths;
 
 use super::super::history::schedules::SCHEDULE_TOPIC;
 use super::super::history::{OFFSETS_TOPIC, SHARE_STATE_TOPIC, ShutdownKind, TRANSACTION_STATE_TOPIC};
 use super::super::plan::{Direction, SEGMENT_PATH, Scenario, TARGET_TRANSACTIONAL_ID, Target};
-use super::super::snapshots::batches_of;
 use super::super::trace;
 use super::super::workload::{OBSERVED_GROUP, TOMBSTONE_TOPIC};
 use super::{SimEvent, World};
@@ -21,7 +19,7 @@ const PHASE_TIMEOUT: Duration = Duration::from_secs(120);
 const RETIRE_CHECK_US: u64 = 200_000;
 
 /// The topic whose first partition is corrupted or expected to commit.
-const TARGET_TOPIC: &str = "plain";
+pub(super) const TARGET_TOPIC: &str = "plain";
 
 impl World {
     /// Runs a cluster plan.
@@ -148,34 +146,6 @@ impl World {
 
     fn pending_replication(&self, is_idle: bool) -> Option<String> {
         self.checker.pending_work(&self.history.metadata, is_idle)
-    }
-
-    /// Describes an injected corruption that the scrubber should have had repaired.
-    fn unrepaired_replica(&self) -> Option<String> {
-        let mut shards = self.nodes.iter().flat_map(|node| &node.process).flat_map(|process| process.shards());
-        if shards.any(|shard| shard.corrupt_replicas() > 0) {
-            return Some("a corrupt replica waits for its repair".to_owned());
-        }
-        self.history.corrupt_segments.iter().find_map(|(id, _)| self.unrepaired_segment(*id))
-    }
-
-    fn unrepaired_segment(&self, id: BrokerId) -> Option<String> {
-        let dir = &paths::partition_dir(TARGET_TOPIC, 0);
-        let node = &self.nodes[id.0 as usize];
-        let topic = self.history.metadata.topic_by_name(TARGET_TOPIC)?;
-        let mut logs = node.process.as_ref()?.shards().flat_map(|shard| shard.logs().iter());
-        let log = logs.find(|log| (log.topic_id(), log.index()) == (topic.id(), 0))?;
-        let is_scrubbed = node.config.scrub.interval_ms <= 1_000 && topic.partitions()[0].replicas.len() > 1;
-        let live = log.segments().iter().filter(|it| is_scrubbed && it.next_offset > log.log_start());
-        let sealed = live.filter(|it| it.base_offset < log.written_point().segment && it.len > 0);
-        let mut paths = sealed.map(|it| paths::file(dir, it.base_offset, "log"));
-        let path = paths.find(|path| self.is_corrupt(id, path))?;
-        Some(format!("{path} of node {id} is still corrupt"))
-    }
-
-    fn is_corrupt(&self, id: BrokerId, path: &str) -> bool {
-        let bytes = self.nodes[id.0 as usize].disk.as_ref().and_then(|disk| disk.bytes(path));
-        bytes.is_some_and(|bytes| batches_of(&bytes).first().is_some_and(|batch| !batch.has_valid_crc()))
     }
 
     /// Describes a log that its node should have dropped.
@@ -331,48 +301,5 @@ impl World {
         machine.downtime_us = downtime.as_micros() as u64;
         machine.is_wiped = true;
         self.end(node, ShutdownKind::Killed);
-    }
-
-    /// Flips a bit in a sealed segment of the target partition that all replicas have, and that is intact on the others.
-    pub(super) fn corrupt_segment(&mut self, node: usize) {
-        let Some(topic) = self.history.metadata.topic_by_name(TARGET_TOPIC) else { return };
-        let replicated = self.checker.replicated(topic.id(), &topic.partitions()[0]);
-        let machine = &mut self.nodes[node];
-        let mut logs = machine.process.iter().flat_map(|it| it.shards()).flat_map(|shard| shard.logs().iter());
-        let Some(log) = logs.find(|log| (log.topic_id(), log.index()) == (topic.id(), 0)) else { return };
-        let sealed = log
-            .segments()
-            .iter()
-            .filter(|it| it.next_offset <= replicated && it.base_offset < log.written_point().segment);
-        let dir = paths::partition_dir(TARGET_TOPIC, 0);
-        let mut sealed: Vec<_> =
-            sealed.filter(|it| it.len > 0).map(|it| paths::file(&dir, it.base_offset, "log")).collect();
-        sealed.retain(|path| self.history.corrupt_segments.iter().all(|(_, corrupt)| corrupt != path));
-        drop(logs);
-        if sealed.is_empty() {
-            return;
-        }
-        let path = self.random.one_of(&sealed).clone();
-        trace::record(self.now_us, || format!("node {node}: {path} is corrupt"));
-        self.report.increment("segment corrupted");
-        self.flip_bit(node, &path);
-        self.history.corrupt_segments.push((BrokerId(node as i32), path));
-    }
-
-    /// Checks that no replica was discarded while all three were corrupt, and reverts the corruption on one node.
-    pub(super) fn restore_segment(&mut self, node: usize) {
-        let kept = self.history.corrupt_segments.iter().filter(|(id, path)| self.is_corrupt(*id, path)).count();
-        if kept != 3 {
-            return self.history.fail(format!("{kept} of 3 corrupt replicas were kept, although none was intact"));
-        }
-        let own = self.history.corrupt_segments.iter().find(|(id, _)| id.0 as usize == node);
-        self.flip_bit(node, &own.expect("all replicas are corrupt").1.clone());
-    }
-
-    fn flip_bit(&mut self, node: usize, path: &str) {
-        self.nodes[node].disk.as_mut().expect("a process has a disk").corrupt(path, |bytes| {
-            let last = batches_of(bytes)[0].size() - 1;
-            bytes[last] ^= 1;
-        });
     }
 }

@@ -108,7 +108,6 @@ impl World {
             Fault::ChangeDisk(change, downtime) => self.change_disk(node, change, downtime),
             Fault::SnapshotDisk => self.save_disk(node),
             Fault::Corrupt => self.corrupt_segment(node),
-            Fault::RestoreSegment => self.restore_segment(node),
             Fault::Retire => {
                 self.history.retiring = Some(BrokerId(node as i32));
                 self.retire_if_drained(node);

@@ -251,3 +251,19 @@ fn more_partitions_than_chunks_fit_are_read_in_parts() {
     assert!((40..55).contains(&chunks), "{chunks} downloads of {PARTITIONS} chunks");
     assert_eq!(metric(&broker, "errors_total"), 0);
 }
+
+#[test]
+fn corrupt_local_segment_is_repaired_from_the_store() {
+    let store = Store::new();
+    let mut broker = store.options().start();
+    Partition::create(&broker, "t", "remote.storage.enable=true").append(0..4);
+    wait_until("the segment is uploaded", || metric(&broker, "log_bytes") > 0);
+    assert!(broker.stop().success());
+
+    let path = broker.data_dir().join("topics/t-0/00000000000000000000.log");
+    let original = fs::read(&path).unwrap();
+    flip_last_byte(&path);
+    broker.restart();
+    assert_eq!(run(&broker, "consume t --exit"), lines(0..4));
+    assert!(fs::read(&path).unwrap() == original);
+}

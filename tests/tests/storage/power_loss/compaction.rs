@@ -343,7 +343,8 @@ fn io_errors_abort_only_compaction() {
         let logged = broker.node.messages.iter().any(|(_, text)| text.contains(&format!("errno {errno}")));
         assert!(logged, "{on:?} of {path}: {:?}", broker.node.messages);
         let stats = broker.node.shard().logs().cleaner_stats();
-        let uncleanable = errno == EIO;
+        // After a failed read, the repair finds the segment intact.
+        let uncleanable = errno == EIO && on != StepKind::Read;
         assert_eq!(stats.uncleanable_partitions > 0, uncleanable, "{on:?} of {path}: {stats:?}");
         assert!(uncleanable || stats.cleanings > 0, "{on:?} of {path}: {stats:?}");
         broker.node.messages.clear();
@@ -427,7 +428,9 @@ fn corrupt_segment_is_reported_and_left_unchanged() {
             broker.clean(&mut |_, _| {});
         }
         let is_reported = |(level, text): &&(LogLevel, String)| *level == LogLevel::Error && text.contains(log);
-        assert_eq!(broker.node.messages.iter().filter(is_reported).count(), 1, "{:?}", broker.node.messages);
+        let reports: Vec<_> = broker.node.messages.iter().filter(is_reported).collect();
+        let [(_, cleaner), (_, repair)] = reports[..] else { panic!("{reports:?}") };
+        assert!(cleaner.contains("uncleanable") && repair.contains("no intact copy"), "{reports:?}");
         let stats = broker.node.shard().logs().cleaner_stats();
         assert!(stats.uncleanable_partitions == 1 && stats.cleanings > 0, "{stats:?}");
         assert_eq!(broker.node.disk.bytes(log).map(|bytes| bytes[at]), disk.bytes(log).map(|bytes| bytes[at] ^ 1));

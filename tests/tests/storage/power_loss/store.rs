@@ -279,7 +279,7 @@ impl Store {
             }
         }
         self.lookups.extend(events.lookups.into_iter().map(|(id, result)| (id, result.unwrap())));
-        self.corrupt.extend(events.corrupt);
+        self.corrupt.extend(events.corrupt.iter().map(|it| it.id));
         self.reads.extend(events.reads.into_iter().map(|(id, result)| (id, result.ok())));
         self.truncated.extend(events.truncated);
         let is_due = self.logs.next_deadline().is_some_and(|at| at <= self.now.monotonic);

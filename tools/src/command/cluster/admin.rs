@@ -316,7 +316,7 @@ impl Admin {
         self.alter(action, &Target::Broker(id), &[(broker_resource(id), changes)])
     }
 
-    fn alter(
+    pub(super) fn alter(
         &mut self,
         action: &str,
         target: &Target,

@@ -16,6 +16,7 @@ use corelog_client::load;
 use serde_json::json;
 
 use super::admin::{Admin, OPTIONAL_TIMEOUT, id_list, single_replica_warning};
+use super::give_up;
 use super::survey::Survey;
 use crate::connect::{Connect, seconds};
 use crate::denial::{explain, is_denial};
@@ -30,7 +31,8 @@ const NAMED_MAX: usize = 3;
 #[derive(Debug, Args)]
 #[command(
     after_help = "A cluster is healthy if it has an active controller, all nodes and log directories work and have\n\
-    space, the clocks agree, and all replicas are in sync. Replicas that a reassignment is adding do not count.\n\
+    space, the clocks agree, and all replicas are in sync and have no records that cannot be repaired.\n\
+                  Replicas that a reassignment is adding do not count.\n\
     Single replicas, shared racks, stalled reassignments and hanging transactions cause only warnings.\n\n\
     Examples:\n  corelog cluster health\n  corelog cluster health --wait 10m && systemctl restart corelog"
 )]
@@ -143,6 +145,10 @@ impl Report {
         if survey.failures.is_empty() {
             check_log_dirs(&mut admin, &mut survey, &mut problems);
             check_clocks(&mut admin, &mut survey, &mut problems);
+
+            // Like the demotions, these are hidden from a client without DescribeConfigs.
+            let unrepaired = survey.optional(&mut admin, give_up::find).and_then(Result::ok);
+            problems.extend(unrepaired.unwrap_or_default().iter().map(ToString::to_string));
         }
         problems.append(&mut survey.failures);
 

@@ -26,6 +26,7 @@ tests:
       - { series: 'corelog_volume_bytes{job="corelog", instance="a"}', values: 100x40 }
       - { series: 'kafka_log_logmanager_offlinelogdirectorycount{job="corelog", instance="a"}', values: 0x40 }
       - { series: 'corelog_shard_scrub_corrupt_files{job="corelog", instance="a", shard="0"}', values: 0x40 }
+      - { series: 'corelog_unrepaired_offsets{job="corelog", instance="a", topic="t", partition="0", offsets="5-7"}', values: 1 stale }
       - { series: 'corelog_shard_remote_errors_total{job="corelog", instance="a", shard="0"}', values: 0 3x39 }
       - { series: 'kafka_log_logcleanermanager_uncleanable_partitions_count{job="corelog", instance="a"}', values: 0x40 }
       - { series: 'corelog_shard_commit_seconds_bucket{job="corelog", instance="a", le="0.262144"}', values: 0+1000x40 }
@@ -70,6 +71,7 @@ tests:
       - { series: 'corelog_volume_bytes{job="corelog", instance="a"}', values: 100x40 }
       - { series: 'kafka_log_logmanager_offlinelogdirectorycount{job="corelog", instance="a"}', values: 1x40 }
       - { series: 'corelog_shard_scrub_corrupt_files{job="corelog", instance="a", shard="0"}', values: 1x40 }
+      - { series: 'corelog_unrepaired_offsets{job="corelog", instance="a", topic="t", partition="0", offsets="5-7"}', values: 3x40 }
       - { series: 'corelog_shard_remote_errors_total{job="corelog", instance="a", shard="0"}', values: 0+1x40 }
       - { series: 'kafka_log_logcleanermanager_uncleanable_partitions_count{job="corelog", instance="a"}', values: 1x40 }
       - { series: 'corelog_shard_commit_seconds_bucket{job="corelog", instance="a", le="0.262144"}', values: 0+900x40 }
@@ -122,6 +124,7 @@ tests:
           - { labels: '{alertname="CorelogDiskSpaceLow"}', value: 1 }
           - { labels: '{alertname="CorelogBacklogGrowing"}', value: 1 }
           - { labels: '{alertname="CorelogLogDirectoryOffline"}', value: 1 }
+          - { labels: '{alertname="CorelogUnrepairedRecords"}', value: 1 }
           - { labels: '{alertname="CorelogCorruptFiles"}', value: 1 }
           - { labels: '{alertname="CorelogObjectStoreErrors"}', value: 1 }
           - { labels: '{alertname="CorelogCompactionStopped"}', value: 1 }

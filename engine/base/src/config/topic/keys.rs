@@ -170,6 +170,12 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = keys! {
     import::SOURCE_CONFIG, Text => Some(""),
         "The cluster id and topic id from which `corelog migrate` copied this topic, and its offsets at the cutover.",
         LookedUp;
+    super::LOST_OFFSETS_CONFIG, Text => Some(""),
+        "Set by `corelog cluster give-up`: a list of PARTITION:FIRST-LAST. Corrupt records at these offsets are \
+         dropped if no intact copy is found.",
+        |config, value| {
+            config.lost_offsets = super::parse_lost_offsets(value.text()).ok_or("not a list of PARTITION:FIRST-LAST")?;
+        };
     "corelog.produce.validation", Choice(&["full", "header"]) => Some("full"),
         "Validation of produced batches: `full` checks every record, `header` only the batch header and checksum \
          unless another config needs the records. Use `header` only for trusted producers.",

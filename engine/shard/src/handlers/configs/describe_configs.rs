@@ -170,6 +170,26 @@ fn describe_demotion((broker, reason): (corelog_metadata::ids::BrokerId, &str)) 
     )
 }
 
+/// Like [`DEMOTIONS_KEY`], for an entry `<key>.<broker id>.<partition>.<topic>` for each replica with unrepaired records.
+const UNREPAIRED_KEY: &str = "corelog.unrepaired";
+
+/// Returns the read-only entries of the cluster's default broker resource.
+fn describe_faults(image: &corelog_metadata::MetadataImage) -> Vec<ConfigDescription> {
+    let mut entries: Vec<_> = image.demotions().map(describe_demotion).collect();
+    for (broker, (topic, index), ranges) in image.unrepaired() {
+        let ranges: Vec<_> = ranges
+            .iter()
+            .map(|it| alloc::format!("{}-{}{}", it.start, it.end - 1, if it.is_lost { "" } else { "?" }))
+            .collect();
+        entries.push(ConfigDescription::read_only(
+            alloc::format!("{UNREPAIRED_KEY}.{broker}.{index}.{topic}"),
+            &ranges.join(","),
+            "The corrupt offsets of a replica. Those with a question mark may still have an intact copy.",
+        ));
+    }
+    entries
+}
+
 fn describe(config: &BrokerConfig, resource: &DescribeConfigsResource<'_>, source: &Source) -> Vec<ConfigDescription> {
     // An empty list selects all keys, like null.
     let keys = resource.configuration_keys.filter(|keys| !keys.is_empty());
@@ -177,11 +197,13 @@ fn describe(config: &BrokerConfig, resource: &DescribeConfigsResource<'_>, sourc
     let is_requested = |name: &str| keys.as_ref().is_none_or(|keys| keys.contains(name));
     match source {
         Source::Topic(topic) => describe_topic(config, topic.configs(), is_requested),
-        Source::Cluster(demotions) => {
+        Source::Cluster(faults) => {
             let mut configs = describe_cluster(config, is_requested);
             // Tools that copy the configs of a cluster must not find these.
-            if keys.as_ref().is_some_and(|keys| keys.contains(DEMOTIONS_KEY)) {
-                configs.extend_from_slice(demotions);
+            for key in [DEMOTIONS_KEY, UNREPAIRED_KEY] {
+                if keys.as_ref().is_some_and(|keys| keys.contains(key)) {
+                    configs.extend(faults.iter().filter(|entry| entry.name.starts_with(key)).cloned());
+                }
             }
             configs
         }
@@ -201,9 +223,7 @@ fn find(cx: &Context<'_>, resource_type: i8, name: &str) -> Result<Source, Rejec
             let topic = cx.metadata.image().topic_by_name(name).ok_or_else(|| unknown_topic(name))?;
             Ok(Source::Topic(Arc::clone(topic)))
         }
-        BROKER_RESOURCE if name.is_empty() => {
-            Ok(Source::Cluster(cx.metadata.image().demotions().map(describe_demotion).collect()))
-        }
+        BROKER_RESOURCE if name.is_empty() => Ok(Source::Cluster(describe_faults(cx.metadata.image()).into())),
         BROKER_RESOURCE => check_broker_id(cx, name).map(|_| Source::Broker),
         GROUP_RESOURCE if name.is_empty() => Err(invalid_request("Group name must not be empty".to_string())),
         CLIENT_METRICS_RESOURCE if name.is_empty() => {

@@ -137,3 +137,22 @@ fn corrupt_replica_is_not_given_up_for_a_single_shorter_log() {
         assert_eq!(numbers(&cluster.partitions()[0].recovery.ahead), ahead);
     }
 }
+
+#[test]
+fn only_the_current_process_ends_a_repair() {
+    let mut cluster = cluster(&[1, 2], 1);
+    cluster.upgrade();
+    let earlier = cluster.broker(2).epoch;
+    cluster.restart(2, PreviousShutdown::DataLoss);
+
+    for (epoch, corrupt) in [(earlier, &[2][..]), (cluster.broker(2).epoch, &[])] {
+        cluster.apply(&[MetadataRecord::ReplicaRepaired {
+            broker_id: BrokerId(2),
+            epoch,
+            topic_id: TOPIC,
+            partition: FIRST,
+        }]);
+        assert_eq!(numbers(&cluster.partitions()[0].recovery.corrupt), corrupt);
+        assert_eq!((numbers(&cluster.partitions()[0].isr), cluster.assigned_at(2)), (vec![1], 0));
+    }
+}

@@ -264,6 +264,27 @@ fn corrupt_index_of_a_compacted_segment_is_ignored() {
 }
 
 #[test]
+fn corrupt_index_of_a_repaired_segment_is_rebuilt() {
+    let mut it = Fixture::new();
+    it.run("w1 a1 w2 W2 c2");
+    it.restart(1);
+    it.configure(|config| config.lost_offsets = vec![(0, 2..3)]);
+    it.fetcher.host.edit_file(&INDEX.replace("txnindex", "log"), |bytes| *bytes.last_mut().unwrap() ^= 1);
+    assert_eq!(it.fetch(2, 1).error, ErrorCode::KAFKA_STORAGE_ERROR);
+    for _ in 0..20 {
+        it.fetcher.host.advance_ms(100);
+        it.fetcher.host.commit();
+    }
+    let (logs, id) = it.log();
+    assert!(logs.partition(id).segments()[0].cleaned > 0);
+
+    it.fetcher.host.edit_file(INDEX, Vec::clear);
+    it.restart(1);
+    assert_eq!(it.fetch(0, 1).error, ErrorCode::KAFKA_STORAGE_ERROR);
+    assert_eq!(it.fetch(0, 1).aborted, Some(vec![(1, 0)]));
+}
+
+#[test]
 fn segment_rolls_when_its_index_is_full() {
     let mut it = Fixture::new();
     it.configure(|config| config.segment_bytes = 1 << 30);

@@ -1,0 +1,68 @@
+//! Decides how much of its log a replica keeps after it has lost a part of its journal.
+//!
+//! The lost entries may have been batches or a truncation. So the log is kept up to its first gap, and as far as its leader epochs
+//! are the leader's at every offset. It is then a prefix of the leader's log, like that of any follower.
+
+use corelog_base::types::{LeaderEpoch, Offset};
+use corelog_storage::log::partition_log::PartitionLog;
+
+use crate::offsets::high_watermark;
+use crate::rpc::LogOutline;
+
+/// The next step of such a replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rejoin {
+    Follow,
+    Truncate(Offset),
+    /// It is emptied.
+    Reset,
+}
+
+pub(crate) fn outline(log: &PartitionLog) -> LogOutline {
+    LogOutline {
+        leader_epoch: log.leader_epoch().0,
+        offsets: log.log_start()..log.log_end(),
+        epochs: log.epochs().starts().iter().map(|it| (it.epoch.0, it.start_offset)).collect(),
+        gaps: log.gaps().collect(),
+    }
+}
+
+/// Returns whether `log` has records that the leader has lost: within the leader's log, or committed ones after it whose loss the
+/// election in `unclean_epoch` has not accepted.
+pub(crate) fn is_ahead(log: &PartitionLog, leader: &LogOutline, unclean_epoch: LeaderEpoch) -> bool {
+    let Some(last_epoch) = log.epochs().latest() else { return false };
+    let fills_gap = leader.gaps.iter().any(|gap| {
+        let from = gap.start.max(log.log_start());
+        log.segments().iter().any(|it| it.len > 0 && it.base_offset.max(from) < it.next_offset.min(gap.end))
+    });
+
+    let next_epoch = leader.epochs.iter().find(|(epoch, _)| *epoch > last_epoch.0);
+    let leader_end = next_epoch.map_or(leader.offsets.end, |(_, start)| *start);
+    fills_gap || (last_epoch >= unclean_epoch && leader_end.max(log.log_start()) < high_watermark(log))
+}
+
+pub(crate) fn plan(log: &PartitionLog, leader: &LogOutline) -> Rejoin {
+    // A lost entry may also have replaced segments, and leader epochs prove nothing after a compaction.
+    if log.config().cleanup_policy.compact || log.log_start() > leader.offsets.start {
+        return Rejoin::Reset;
+    }
+
+    // Replay cannot tell a lost batch from a gap that was copied.
+    let sparse = log.segments().iter().filter(|it| it.has_gaps).map(|it| it.base_offset);
+    let gaps = log.gaps().map(|gap| gap.start);
+
+    let leader_epoch_at =
+        |offset| leader.epochs.iter().rfind(|(_, start)| *start <= offset).map(|it| LeaderEpoch(it.0));
+    let changes = log.epochs().starts().iter().map(|it| it.start_offset).chain(leader.epochs.iter().map(|it| it.1));
+    let diverged =
+        changes.map(|at| at.max(leader.offsets.start)).filter(|at| log.epochs().epoch_at(*at) != leader_epoch_at(*at));
+
+    let end = sparse.chain(gaps).chain(diverged).fold(leader.offsets.end, Offset::min);
+    if end.min(log.log_end()) <= leader.offsets.start {
+        Rejoin::Reset
+    } else if end < log.log_end() {
+        Rejoin::Truncate(end)
+    } else {
+        Rejoin::Follow
+    }
+}

@@ -1,0 +1,228 @@
+//! A record survives while any copy of it is intact.
+
+use std::fs;
+use std::path::PathBuf;
+
+use corelog_tests::harness::broker::{Broker, Options, binary, http_get, previous_binary};
+use corelog_tests::harness::cluster::Cluster;
+use corelog_tests::harness::wait_until;
+
+use super::SEGMENT;
+use crate::overlapping_faults::{client_of, corelog, flip_bit, kill_all, produce_singly, restart_together, start};
+use crate::values;
+
+/// Returns stopped nodes that all have 150 records of `t-0`, each in a batch of its own.
+fn stopped_cluster(nodes: i32, options: Options) -> (Cluster, Vec<String>) {
+    let mut cluster = Cluster::start_with(nodes, options.metrics());
+    let mut client = client_of(&cluster, 1);
+    client.wait_for_brokers(&cluster.ids());
+    client.wait_for_voters(&cluster.ids());
+    client.create_topic_with_min_isr("t", 1, nodes as i16, nodes as i16);
+    client.wait_in_sync("t", nodes as usize);
+
+    // The last 256 KiB may be replayed from the journal, which would hide their corruption.
+    let expected: Vec<_> = values("v", 150).iter().map(|value| value.repeat(4)).collect();
+    for value in expected.chunks(1) {
+        client.produce("t", 0, value);
+    }
+    for id in cluster.ids() {
+        assert!(cluster.node_mut(id).stop().success());
+    }
+    (cluster, expected)
+}
+
+fn segment(node: &Broker) -> PathBuf {
+    node.data_dir().join(SEGMENT)
+}
+
+/// Flips a bit in the batch of each offset: in its record if that is even, and otherwise in its length.
+fn corrupt(node: &Broker, offsets: &[usize]) {
+    let mut bytes = fs::read(segment(node)).unwrap();
+    let size = bytes.len() / 150;
+    for offset in offsets {
+        bytes[offset * size + if offset % 2 == 0 { 500 } else { 10 }] ^= 1;
+    }
+    fs::write(segment(node), bytes).unwrap();
+}
+
+fn fetched_bytes(node: &Broker) -> usize {
+    let page = http_get(node.metrics(), "/metrics").unwrap();
+    let line =
+        page.lines().find(|line| line.starts_with("kafka_server_brokertopicmetrics_replicationbytesin")).unwrap();
+    line.rsplit(' ').next().unwrap().parse().unwrap()
+}
+
+#[test]
+fn replicas_that_are_all_corrupt_repair_each_other() {
+    let (mut cluster, expected) = stopped_cluster(3, Cluster::small().set("corelog.scrub.interval.ms", "1000"));
+    let original = fs::read(segment(cluster.node(1))).unwrap();
+    for (id, offsets) in [(1, [12, 13]), (2, [13, 14]), (3, [12, 14])] {
+        corrupt(cluster.node(id), &offsets);
+    }
+
+    restart_together(&mut cluster, &[1, 2, 3]);
+    assert!(client_of(&cluster, 1).read("t", 0, 150) == expected);
+    for id in cluster.ids() {
+        wait_until("the replica is intact", || fs::read(segment(cluster.node(id))).unwrap() == original);
+        assert!((8_000..original.len() / 10).contains(&fetched_bytes(cluster.node(id))));
+    }
+    wait_until("the cluster is healthy", || corelog(cluster.node(1), "cluster health").starts_with("healthy"));
+}
+
+#[test]
+#[ignore = "full tier"]
+fn new_disk_catches_up_from_two_corrupt_replicas() {
+    let (mut cluster, expected) = stopped_cluster(3, Cluster::small());
+    corrupt(cluster.node(1), &[12]);
+    corrupt(cluster.node(2), &[77]);
+    drop(cluster.remove(3));
+
+    restart_together(&mut cluster, &[1, 2]);
+    cluster.add(3);
+    let mut client = client_of(&cluster, 3);
+    client.wait_in_sync("t", 3);
+    assert!(client.read("t", 0, 150) == expected);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn records_without_a_copy_are_reported_and_given_up() {
+    for damage in [&[&[12, 40, 41, 42][..], &[41, 42, 43], &[41, 42]][..], &[&[41, 42]]] {
+        let options = Cluster::small().set("corelog.scrub.interval.ms", "1000");
+        let (mut cluster, mut expected) = stopped_cluster(damage.len() as i32, options);
+        let ids = cluster.ids();
+        for (id, offsets) in ids.iter().zip(damage) {
+            corrupt(cluster.node(*id), offsets);
+        }
+
+        restart_together(&mut cluster, &ids);
+        let node = cluster.node(1);
+        let problem =
+            "offsets 41 to 42 of t-0 are corrupt and have no intact copy; `corelog cluster give-up t` drops them\n";
+        wait_until("health names the offsets", || corelog(node, "cluster health") == problem);
+        let sample = r#"corelog_unrepaired_offsets{topic="t",partition="0",offsets="41-42"} 2"#;
+        wait_until("a metric names them", || http_get(node.metrics(), "/metrics").unwrap().contains(sample));
+
+        assert!(corelog(node, "cluster give-up t").split_whitespace().eq(["t", "0", "41", "42"]));
+        assert_eq!(corelog(node, "cluster health"), problem);
+
+        corelog(node, "cluster give-up t --execute");
+        expected.drain(41..43);
+        assert!(corelog(node, "consume t --exit").lines().eq(&expected));
+        wait_until("the cluster is healthy", || corelog(node, "cluster health").starts_with("healthy"));
+
+        if ids.len() > 1 {
+            drop(cluster.remove(3));
+            cluster.add(3);
+            client_of(&cluster, 3).wait_in_sync("t", 3);
+        }
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn bad_sector_in_the_journal_costs_only_its_batches() {
+    let mut cluster = Cluster::start_with(3, Cluster::small().metrics());
+    let mut client = client_of(&cluster, 1);
+    client.wait_for_brokers(&[1, 2, 3]);
+    client.wait_for_voters(&[1, 2, 3]);
+    client.create_topic_with_min_isr("t", 12, 3, 3);
+    client.wait_in_sync("t", 3);
+    let expected = values("v", 240);
+    for (index, value) in expected.chunks(1).enumerate() {
+        client.produce("t", index as i32 % 12, value);
+    }
+
+    // The sector has the header of its commit too, so the node cannot tell which partitions are affected.
+    cluster.node_mut(2).kill();
+    let path = cluster.node(2).data_dir().join("shard-0/journal-0000");
+    let mut bytes = fs::read(&path).unwrap();
+    let value = expected[50].as_bytes();
+    let sector = bytes.chunks_mut(4096).find(|sector| sector.windows(value.len()).any(|it| it == value));
+    sector.unwrap().fill(0);
+    fs::write(path, bytes).unwrap();
+
+    cluster.restart(2);
+    client_of(&cluster, 2).wait_in_sync("t", 3);
+    let fetched = fetched_bytes(cluster.node(2));
+    assert!((1_000..=2_400).contains(&fetched), "{fetched} bytes");
+
+    corelog(cluster.node(2), "cluster elect-leaders");
+    for partition in 0..12 {
+        assert!(client.read("t", partition as i32, 20).iter().eq(expected.iter().skip(partition).step_by(12)));
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn replicas_with_corrupt_journals_fill_their_gaps_from_each_other() {
+    let (mut cluster, replicas) = start(3, 3, 3);
+    let expected = produce_singly(&cluster, replicas[0]);
+    kill_all(&mut cluster);
+    for id in cluster.ids() {
+        flip_bit(cluster.node(id), &expected[5 * id as usize]);
+    }
+
+    restart_together(&mut cluster, &replicas);
+    corelog(cluster.node(1), "cluster elect-leaders --unclean --yes");
+    let mut client = client_of(&cluster, 1);
+    client.wait_in_sync("t", 3);
+    assert!(client.read("t", 0, 20) == expected);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn corrupt_replica_keeps_the_records_that_its_leader_has_lost() {
+    let (mut cluster, replicas) = start(3, 2, 2);
+    let [leader, late] = replicas[..] else { panic!("{replicas:?}") };
+    let expected = produce_singly(&cluster, leader);
+    kill_all(&mut cluster);
+    flip_bit(cluster.node(leader), &expected[5]);
+    flip_bit(cluster.node(late), &expected[10]);
+
+    let early: Vec<_> = cluster.ids().into_iter().filter(|id| *id != late).collect();
+    restart_together(&mut cluster, &early);
+    client_of(&cluster, leader).wait_for_partitions("t", |it| it.leader.is_none());
+    corelog(cluster.node(leader), "cluster elect-leaders --unclean --yes");
+    assert_eq!(corelog(cluster.node(leader), "consume t --exit").lines().count(), 19);
+
+    cluster.restart(late);
+    let remedy = "cluster elect-leaders --unclean --topic t:0";
+    wait_until("health gives the remedy", || corelog(cluster.node(late), "cluster health").contains(remedy));
+    corelog(cluster.node(late), &format!("{remedy} --yes"));
+    assert!(client_of(&cluster, late).read("t", 0, 20) == expected);
+
+    // The former leader gets the record too.
+    wait_until("the gap is filled", || cluster.node(leader).stderr().contains("repaired topics/t-0"));
+}
+
+#[test]
+fn single_broker_starts_with_a_corrupt_block_in_each_checkpoint() {
+    let (mut cluster, expected) = stopped_cluster(1, Cluster::small());
+    for slot in ["a", "b"] {
+        let path = cluster.node(1).data_dir().join(format!("shard-0/checkpoint-{slot}"));
+        if let Ok(mut bytes) = fs::read(&path) {
+            bytes[60] ^= 1;
+            fs::write(path, bytes).unwrap();
+        }
+    }
+
+    cluster.restart(1);
+    cluster.node(1).stderr_when(|log| log.contains("its parity has restored"));
+    assert!(client_of(&cluster, 1).read("t", 0, 150) == expected);
+}
+
+#[test]
+#[ignore = "long tier"]
+fn replica_is_fetched_again_beside_the_previous_release_long_tier() {
+    let options = Cluster::small().set("corelog.scrub.interval.ms", "1000").binary(&previous_binary());
+    let (mut cluster, expected) = stopped_cluster(3, options);
+    corrupt(cluster.node(1), &[12]);
+    cluster.node_mut(1).change_options(|options| options.binary(&binary()));
+
+    restart_together(&mut cluster, &[1, 2, 3]);
+    wait_until("the replica is fetched again", || fetched_bytes(cluster.node(1)) > 600_000);
+    let mut client = client_of(&cluster, 1);
+    client.wait_in_sync("t", 3);
+    assert!(client.read("t", 0, 150) == expected);
+}
