@@ -8,6 +8,7 @@ pub mod conversion;
 mod log_dir_watch;
 mod log_dirs;
 mod membership;
+mod metadata_repair;
 mod replacement;
 
 use std::fs::{File, TryLockError};
@@ -414,7 +415,16 @@ fn open_data_directory(
     }
 
     let started = Instant::now();
-    let run_recovery = || recover(options, directory, &ports.advertised, cores, known_cluster);
+    let attempt = || recover(options, directory, &ports.advertised, cores, known_cluster);
+    let run_recovery = || match (attempt(), &ports.peers) {
+        (Err(BrokerError::Start(error)), Some(peers))
+            if error.kind == StartErrorKind::CorruptMetadata && !options.force_new_quorum =>
+        {
+            metadata_repair::replace_log(peers, config, error).map_err(BrokerError::Start)?;
+            attempt()
+        }
+        (result, _) => result,
+    };
     let (machines, report, files) = stop.run_interruptible(|| systemd::during_recovery(run_recovery))?;
     let duration = started.elapsed();
     log_recovery(&report, duration, &files, directory);

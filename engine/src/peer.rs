@@ -29,6 +29,7 @@ use corelog_base::io::{
 };
 use corelog_base::types::{self, ListenerId, METADATA_SHARD, Principal, ShardId};
 use corelog_metadata::ids::{BrokerId, ClusterId, DirectoryId};
+use corelog_shard::recovery::log_copy::LogCopy;
 use corelog_shard::security::audit::ServerEvent;
 use corelog_tls::{Session, SessionError};
 pub use discovery::DiscoveryError;
@@ -231,6 +232,12 @@ impl PeerTransport {
     pub fn request(&self, endpoint: &Endpoint, request: &[u8]) -> Result<Vec<u8>, String> {
         let Connector { runtime, shared } = &self.connector;
         runtime.block_on(requests::request(shared, endpoint, request)).map_err(|error| error.to_string())
+    }
+
+    /// Adds the responses of the nodes at `endpoint` to `copy`. Must precede [`Self::set_identity`].
+    pub fn request_log(&self, endpoint: &Endpoint, copy: &mut LogCopy) {
+        let Connector { runtime, shared } = &self.connector;
+        runtime.block_on(requests::request_log(shared, endpoint, copy));
     }
 
     /// Publishes the cluster of the data directory, before discovery.

@@ -6,11 +6,13 @@ use std::io;
 use std::sync::Arc;
 
 use corelog_base::config::Endpoint;
+use corelog_base::io::PeerTarget;
+use corelog_shard::recovery::log_copy::LogCopy;
 
-use super::handshake::{self, HandshakeError, Role};
+use super::handshake::{self, HandshakeError, Hello, Role};
 use super::link::Link;
-use super::{Shared, login, resolve, with_timeout};
-use crate::tls::channel::Channel;
+use super::{Initiated, Shared, login, resolve, with_timeout};
+use crate::tls::channel::{Channel, TlsChannel};
 
 /// Enough for the metadata of a million replicas.
 const MESSAGE_BYTES_MAX: usize = 256 << 20;
@@ -66,4 +68,29 @@ pub(super) async fn request(shared: &Shared, endpoint: &Endpoint, request: &[u8]
         }
     }
     Err(first_error.expect("a resolved name has an address, and there is a protection"))
+}
+
+/// Asks the control plane at each address of `endpoint` for its metadata log. The hello has no directory id, so the other node
+/// does not take this one for a member of its quorum.
+pub(super) async fn request_log(shared: &Shared, endpoint: &Endpoint, copy: &mut LogCopy) {
+    for address in resolve(endpoint).await.unwrap_or_default() {
+        let exchange = async {
+            let local = Hello { target: Some(PeerTarget::Control), shard_count: 1, ..shared.hello()? };
+            let Initiated { mut stream, session, remote, .. } =
+                shared.initiate(address, &endpoint.host, &local, &shared.security.for_main_port()).await?;
+            let peer = handshake::admit(Role::Initiator, &local, &remote)?;
+            let mut link = match session {
+                Some(session) => Link::Tls(TlsChannel::resume(&mut stream, session, Vec::new())),
+                None => Link::Plain(&mut stream, Vec::new()),
+            };
+
+            link.send(&LogCopy::request(peer).ok_or_else(|| io::Error::other("the node runs an older release"))?)
+                .await?;
+            while !copy.handle_frame(peer, &receive(&mut link).await?) {}
+            Ok::<_, HandshakeError>(())
+        };
+        if let Err(error) = with_timeout(shared.handshake_timeout(), exchange).await {
+            shared.report(&format!("to {endpoint}"), &error);
+        }
+    }
 }

@@ -23,6 +23,7 @@ use corelog_storage::journal::{EntryKind, JournalError};
 pub(crate) use log::{Applied, Update};
 pub use log::{LogOptions, MetadataLog};
 pub use operation::{MemberStatus, Operation, QuorumStatus};
+pub(crate) use stored::first_slot;
 pub use stored::{RecoveredLog, write_first_snapshot};
 
 /// The snapshot file's magic and format version.

@@ -23,6 +23,7 @@ mod fencing;
 mod health;
 mod links;
 mod local_drains;
+pub mod log_copy;
 mod member;
 mod operations;
 mod phase;
@@ -604,7 +605,15 @@ impl Node {
 
         match message {
             PeerMessage::Hello { registered_incarnation } => self.check_incarnation(cx, registered_incarnation),
-            PeerMessage::Ping => {}
+            PeerMessage::Ping | PeerMessage::LogCopy { .. } => {}
+            PeerMessage::CopyLog => {
+                let leader = cx.log.quorum.leader().and_then(|id| cx.log.image().nodes().get(&id));
+                let leader = leader.zip(cx.config.cluster.as_ref()).map(|(node, cluster)| {
+                    let (Endpoint { host, port }, _) = control_address(cluster, cx.log.image(), node);
+                    (host, port)
+                });
+                cx.send(from, PeerMessage::LogCopy { term: cx.log.quorum.term(), leader, log: cx.log.copy() });
+            }
             PeerMessage::Raft(bytes) => self.handle_raft(cx, from, peer, &bytes),
             PeerMessage::Heartbeat(heartbeat) => self.handle_heartbeat(cx, from, peer, heartbeat),
             PeerMessage::Status(status) => self.member.handle_status(status),

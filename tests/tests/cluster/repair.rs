@@ -1,6 +1,7 @@
 //! Replicas repair themselves from the other brokers.
 
 mod batches;
+mod metadata;
 
 use std::fs;
 
@@ -107,8 +108,6 @@ fn node_that_cannot_recover_is_advised_to_start_empty() {
         let error = stderr.lines().last().unwrap();
         assert!(error.contains("an empty data directory") && !error.contains("backup"), "{error}");
     };
-    fs::remove_dir_all(dir.join("metadata")).unwrap();
-    assert_advice(&mut cluster);
     for path in PATHS {
         fs::write(dir.join(path), [1; 4096]).unwrap();
     }

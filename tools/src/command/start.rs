@@ -466,7 +466,9 @@ impl Start {
                 let cause = restart(cpus);
                 Err(Failure::with_status(EXIT_FATAL as u8, format!("{error}; cannot restart: {cause}")))
             }
-            Err(BrokerError::Start(error)) if error.kind == StartErrorKind::Corrupt => {
+            Err(BrokerError::Start(error))
+                if matches!(error.kind, StartErrorKind::Corrupt | StartErrorKind::CorruptMetadata) =>
+            {
                 Err(Failure::with_status(CORRUPT, error.message))
             }
             Err(error) => Err(Failure::new(error.to_string())),

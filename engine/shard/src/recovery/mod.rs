@@ -17,6 +17,7 @@ use corelog_base::io::Disk;
 use corelog_base::types::{Now, ShardTopology};
 use corelog_control::metadata::{self, Metadata, MetadataLog};
 use corelog_control::plane::ControlPlane;
+pub use corelog_control::plane::log_copy;
 use corelog_metadata::CORDONED_LOG_DIRS;
 use corelog_metadata::ids::BrokerId;
 use corelog_storage::LogStore;
@@ -201,7 +202,9 @@ fn recover_directory(
     directory.begin_incarnation(&mut recovery.storage)?;
 
     // Append no metadata until everything is validated, so that a retry after a failed start detects the same loss.
-    let mut metadata = recovery.read_metadata(metadata_files, &config, directory.superblock(), &mut control_ids)?;
+    let mut metadata = recovery
+        .read_metadata(metadata_files, &config, directory.superblock(), &mut control_ids)
+        .map_err(|error| if config.has_peers() { error.in_replicated_metadata() } else { error })?;
     let node = BrokerId(config.node_id);
     for rejection in set_dynamic(&mut config, metadata.image(), node) {
         recovery.storage.report.warn(rejection);

@@ -26,6 +26,8 @@ pub enum StartErrorKind {
     Locked,
     /// Acknowledged data is corrupt. Startup can proceed if the loss is accepted.
     Corrupt,
+    /// Like [`Self::Corrupt`], for the metadata log of a cluster node. The quorum's copy can replace it.
+    CorruptMetadata,
 }
 
 /// Separates the cause from the advice for a single node.
@@ -42,6 +44,13 @@ pub(super) fn cause(message: &str) -> &str {
 }
 
 impl StartError {
+    /// Classifies an error about the metadata log of a cluster node. Where a backup would help, so does the quorum's copy.
+    #[must_use]
+    pub fn in_replicated_metadata(self) -> Self {
+        let is_corrupt = self.kind == StartErrorKind::Corrupt || self.message.contains(SINGLE_NODE_ADVICE_START);
+        Self { kind: if is_corrupt { StartErrorKind::CorruptMetadata } else { self.kind }, ..self }
+    }
+
     /// Replaces the advice to restore files, if there is any, with the advice for a cluster node.
     #[must_use]
     pub fn for_cluster_node(self) -> Self {

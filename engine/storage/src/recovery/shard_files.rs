@@ -329,7 +329,8 @@ fn check_metadata_offset(
          {applied}",
         image.offset().0
     );
-    recovery.accept_loss(line)?;
+    let is_cluster = recovery.repair.is_cluster;
+    recovery.accept_loss(line).map_err(|error| if is_cluster { error.in_replicated_metadata() } else { error })?;
     recovery.is_metadata_lost = true;
     Ok(())
 }

@@ -606,6 +606,19 @@ impl MetadataLog {
         snapshot.stage = SnapshotStage::Writing { op, file };
     }
 
+    /// Returns the whole log as a stored snapshot, if this node leads a quorum whose membership is settled. Its hard state has this
+    /// node's term, and a vote for this node.
+    pub(crate) fn copy(&self) -> Option<Vec<u8>> {
+        let last = self.unapplied.back().map_or(self.image.offset(), |entry| entry.offset);
+        if !self.quorum.caught_up() || self.quorum.is_changing_membership() || last != self.quorum.last() {
+            return None;
+        }
+
+        let hard_state = HardState { committed: self.image.offset(), ..self.hard_state? };
+        let image = snapshot::to_bytes(&self.image);
+        Some(encode_snapshot(0, hard_state, self.quorum.membership(), self.unapplied.iter(), &image).into())
+    }
+
     /// Serializes the image for the members that have fallen behind the start of the log.
     pub(crate) fn provide_snapshot(&mut self) {
         if self.quorum.snapshot_requested() {

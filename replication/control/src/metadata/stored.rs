@@ -64,9 +64,12 @@ pub fn write_first_snapshot(
     let hard_state = HardState { term: image.term(), vote: 0, committed: image.offset() };
     let content = encode_snapshot(0, hard_state, membership, [].iter(), &snapshot::to_bytes(image));
 
-    let incarnation = superblock.incarnation;
-    let slot = Slot { version: SNAPSHOT.version, generation: 1, first_ordinal: 0, incarnation, content };
-    run_chain(disk, SNAPSHOT.write(DIR, &slot, superblock.block as usize, ids)).map(drop)
+    run_chain(disk, SNAPSHOT.write(DIR, &first_slot(content, superblock.incarnation), superblock.block as usize, ids))
+        .map(drop)
+}
+
+pub(crate) fn first_slot(content: Bytes, incarnation: u64) -> Slot {
+    Slot { version: SNAPSHOT.version, generation: 1, first_ordinal: 0, incarnation, content }
 }
 
 fn take_u64(bytes: &mut &[u8]) -> Result<u64, MetadataError> {

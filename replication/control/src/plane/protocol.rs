@@ -54,6 +54,10 @@ pub(super) enum PeerMessage {
     Drained { id: DrainId },
     /// From the active controller: the moves, if any, are in the entries up to this offset.
     EndDrain { id: DrainId, offset: u64 },
+    /// From a node that has lost its metadata log. See [`super::log_copy`].
+    CopyLog,
+    /// The response: the sender's term, its leader's address and, from the active controller, its log as a stored snapshot.
+    LogCopy { term: u64, leader: Option<(String, u16)>, log: Option<Vec<u8>> },
 }
 
 /// The measurements by which the controller compares a broker with its peers.
@@ -144,7 +148,11 @@ impl PeerMessage {
             return Some(self);
         }
         match &mut self {
-            Self::BeginDrain { .. } | Self::Drained { .. } | Self::EndDrain { .. } => return None,
+            Self::BeginDrain { .. }
+            | Self::Drained { .. }
+            | Self::EndDrain { .. }
+            | Self::CopyLog
+            | Self::LogCopy { .. } => return None,
             Self::Heartbeat(Heartbeat { registration: Some(batch), .. })
             | Self::Request { operation: Operation::Propose(batch), .. } => v0_4::downgrade_batch(batch),
             _ => {}
@@ -261,6 +269,8 @@ mod tests {
             ("begin drain", M::BeginDrain { id, partitions: vec![(directory_id, 3)], is_transfer: true }),
             ("drained", M::Drained { id }),
             ("end drain", M::EndDrain { id, offset: 3 }),
+            ("copy log", M::CopyLog),
+            ("log copy", M::LogCopy { term: 1, leader: Some((host(), 2)), log: Some(vec![3, 4]) }),
             ("demoted", M::Demoted { offset: 1 }),
             ("usage", M::Usage(Usage { used_bytes: 1, total_bytes: 2, sizes: vec![(directory_id, 4, 5)] })),
         ];
@@ -279,6 +289,8 @@ mod tests {
             | M::BeginDrain { .. }
             | M::Drained { .. }
             | M::EndDrain { .. }
+            | M::CopyLog
+            | M::LogCopy { .. }
             | M::Request {
                 operation:
                     Operation::Propose(_)
