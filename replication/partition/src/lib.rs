@@ -21,6 +21,8 @@ mod offsets;
 pub mod partitioner_changes;
 mod poll_queue;
 mod protocol;
+mod rejoin;
+mod repair;
 mod replica;
 pub mod replica_manager;
 pub mod rpc;
