@@ -20,8 +20,8 @@ use super::splice::{FILL_BYTES_MIN, Pipe, Pipes};
 
 /// Vectors per send (`UIO_MAXIOV`).
 const IOVECS_MAX: usize = 1024;
-/// Bytes per send, so that the progress of a slow reader is visible.
-const SEND_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// Bytes per send, so that the progress of a slow reader is visible. The kernel copies them in the event loop.
+const SEND_BYTES_MAX: usize = 1024 * 1024;
 /// Bytes per receive. io_uring moves an operation to a worker thread after 128 wake-ups; with full-size packets, this
 /// limit stays below that.
 const RECEIVE_BYTES_MAX: usize = 128 * 1024;

@@ -12,9 +12,7 @@ use corelog_base::io::{Action, IoResult, Mark, OpId, StorageTask};
 use corelog_base::types::Instant;
 
 use super::journal_ahead::JournalReadAhead;
-use super::{
-    Purpose, READ_BYTES_PER_ITERATION, ReadContext, ReadJob, ReadStage, Reads, flushed_len, is_deleted, read_len,
-};
+use super::{Purpose, ReadContext, ReadJob, ReadStage, Reads, flushed_len, is_deleted, read_len};
 use crate::backlog::read::{Mode, RangeData, RangeRequest, Round, RunningRound, Stretch};
 use crate::journal::Journal;
 use crate::log::partition_log::PartitionLog;
@@ -35,6 +33,10 @@ const ROUNDS_MAX: usize = 64;
 const STRETCH_DIVISOR: u64 = 4;
 const STRETCH_BYTES_MIN: u64 = 1 << 20;
 const STRETCH_BYTES_MAX: u64 = 16 << 20;
+/// The bytes that are read, and those that are scanned, per iteration. A produce request waits for several iterations.
+const BYTES_PER_ITERATION: usize = 256 << 10;
+/// Starting and completing a read takes as much CPU time as this many further bytes.
+const READ_OVERHEAD_BYTES: usize = 8 << 10;
 /// The first read of a pool's job that has only an index entry: the default `index.interval.bytes`. Later ones double.
 const SEEK_BYTES: u64 = 4 << 10;
 
@@ -166,11 +168,11 @@ impl BacklogReads {
         }
 
         let mut started_bytes = 0;
-        while self.unpolled > 0 && started_bytes < READ_BYTES_PER_ITERATION {
+        while self.unpolled > 0 && started_bytes < BYTES_PER_ITERATION {
             self.unpolled -= 1;
             let (mut round, jobs) = self.rounds.pop_front().expect("the rounds were counted");
             let is_complete = round.poll_with(journal, io, |read, io| {
-                started_bytes += read.len() as usize;
+                started_bytes += READ_OVERHEAD_BYTES + read.len() as usize;
                 self.ahead.handle_read(now, read, journal, io);
             });
             if !is_complete {
@@ -238,7 +240,7 @@ impl Reads {
     /// Returns the partition of the next job that scans its bytes in this poll, and whether it reads for a follower.
     pub(crate) fn next_backlog_result(&self) -> Option<(PartitionId, bool)> {
         let (job, _) = self.backlog.done.front()?;
-        (self.backlog.scanned_bytes < READ_BYTES_PER_ITERATION).then_some((job.partition, job.is_follower))
+        (self.backlog.scanned_bytes < BYTES_PER_ITERATION).then_some((job.partition, job.is_follower))
     }
 
     /// Continues the job of [`Self::next_backlog_result`].
