@@ -668,6 +668,7 @@ impl LogStore {
         }
 
         self.counts.tail_misses += 1;
+        self.tails.record_miss(partition, &request);
         let before = self.events.reads.len();
         let read = self.reads.fetch(partition, request, aborted.is_some(), context!(Read, self, actions));
         self.count_reads(id, request.owner.is_copy(), before);
@@ -684,7 +685,6 @@ impl LogStore {
             };
 
             let len = fetched.len();
-            self.tails.record_miss(len);
             self.counts.segment_bytes += len as u64;
             self.reads.counts.zero_copy_bytes += (len - fetched.memory()) as u64;
             counts.record_fetch(Some(if is_follower { 0 } else { len }));

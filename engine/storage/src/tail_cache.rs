@@ -11,13 +11,13 @@ use bytes::Bytes;
 use closed_chunks::ClosedChunks;
 use corelog_base::types::{Instant, Micros, Offset};
 
-use crate::PartitionId;
 use crate::backlog::BacklogAccounts;
 use crate::checkpoint::PartitionCheckpoint;
 use crate::journal::JournalId;
 use crate::log::partition_log::{JournalLocation, NewBatch, PartitionLog};
 use crate::log::tail::ChunkPool;
 use crate::log_table::LogTable;
+use crate::{PartitionId, ReadRequest};
 
 /// A full cache still pools spare chunks, up to its limit divided by this.
 const SPARE_DIVISOR: usize = 16;
@@ -191,9 +191,13 @@ impl TailCache {
         self.kept_backlog_bytes = if is_copied_soon && bytes <= self.limit / KEPT_BACKLOG_DIVISOR { bytes } else { 0 };
     }
 
-    /// Records that a reader got `bytes` from disk.
-    pub(crate) fn record_miss(&mut self, bytes: usize) {
-        self.missed_bytes += bytes;
+    /// Records that a read of `log` needs the disk, unless even a full cache would not have its records.
+    pub(crate) fn record_miss(&mut self, log: &PartitionLog, request: &ReadRequest) {
+        let cached_records = log.cached_from().map_or(1, |first| log.log_end - first);
+        let growth = self.limit.div_ceil(self.accounts.memory.max(1)) as i64;
+        if log.log_end - request.from <= cached_records.saturating_mul(growth) {
+            self.missed_bytes += request.max_bytes.min(log.available_bytes(request.from, request.end) as usize);
+        }
     }
 
     /// Starts counting a log that recovery has filled.

@@ -31,6 +31,8 @@ use crate::submit::Io;
 const IN_FLIGHT_FULL_READS_MAX: u64 = 2;
 /// A stretch has room for about this many small batches, however far apart they are.
 const STRETCH_BATCHES_MIN: u64 = 16;
+/// The unit of read-ahead. A fetch merges reads only within one.
+pub(crate) const REGION_BYTES: u64 = 1 << 20;
 /// The most journal files that a round has open.
 const OPEN_FILES_MAX: usize = 2;
 
@@ -125,6 +127,15 @@ impl Mode {
         match self {
             Self::Copy => 1 << 20,
             Self::Fetch(_) => 256 << 10,
+        }
+    }
+
+    /// Returns the position up to which extents are merged into a read from `start`.
+    fn read_end_max(self, start: u64) -> u64 {
+        let end = start + self.read_bytes_max();
+        match self {
+            Self::Copy => end,
+            Self::Fetch(_) => end.min((start + 1).next_multiple_of(REGION_BYTES)),
         }
     }
 
@@ -634,6 +645,11 @@ impl MergedRead {
         self.range.end - self.range.start
     }
 
+    /// Returns its size without the gaps between the extents.
+    pub(crate) fn wanted_bytes(&self) -> usize {
+        self.members.iter().map(|wanted| wanted.extent.len as usize).sum()
+    }
+
     pub(crate) fn step(&self, file: FileId) -> Step {
         Step::Read { file, offset: self.range.start, len: self.len() as usize }
     }
@@ -657,7 +673,7 @@ fn merge(mut wanted: Vec<Wanted>, mode: Mode, block: u64) -> VecDeque<MergedRead
             Some(last)
                 if last.file == wanted.file()
                     && u64::from(wanted.extent.position) <= last.range.end + last.gap_max(block)
-                    && end <= last.range.start + mode.read_bytes_max() =>
+                    && end <= mode.read_end_max(last.range.start) =>
             {
                 last.range.end = last.range.end.max(end);
                 last.members.push(wanted);
@@ -753,6 +769,8 @@ pub(crate) struct RunningRound {
     round: Round,
     task: StorageTask,
     in_flight: BTreeMap<OpId, (MergedRead, SharedFile)>,
+    /// The reads that were found in memory. They count as in flight until the next poll, which bounds the work of each.
+    hits: Vec<(MergedRead, Bytes)>,
     opening: Option<Opening>,
     /// The last file that was not found in its slot, because it is being archived.
     renamed: Option<JournalFile>,
@@ -769,6 +787,7 @@ impl RunningRound {
             round,
             task,
             in_flight: BTreeMap::new(),
+            hits: Vec::new(),
             opening: None,
             renamed: None,
             file: None,
@@ -778,16 +797,20 @@ impl RunningRound {
 
     /// Starts further reads. Returns whether the round is complete.
     pub(crate) fn poll(&mut self, journal: &Journal, io: &mut Io<'_>) -> bool {
-        self.poll_with(journal, io, |_, _| {})
+        self.poll_with(journal, io, |_, _| None)
     }
 
-    /// Like [`Self::poll`], but calls `before_read` for each read that it starts.
+    /// Like [`Self::poll`], but calls `before_read` for each read that it starts. That may return its cached bytes.
     pub(crate) fn poll_with(
         &mut self,
         journal: &Journal,
         io: &mut Io<'_>,
-        mut before_read: impl FnMut(&MergedRead, &mut Io<'_>),
+        mut before_read: impl FnMut(&MergedRead, &mut Io<'_>) -> Option<Bytes>,
     ) -> bool {
+        for (read, bytes) in self.hits.drain(..) {
+            self.round.handle_read(read, Ok(bytes));
+        }
+
         while self.opening.is_none()
             && let Some(next) = self.round.peek_read(|file| journal.has_file(file))
         {
@@ -801,10 +824,20 @@ impl RunningRound {
             };
 
             let read = self.round.start_read();
-            before_read(&read, io);
-            self.in_flight.insert(io.submit(self.task, [read.step(file.id())].into()), (read, file.clone()));
+            if let Some(bytes) = before_read(&read, io)
+                && read.is_cached
+            {
+                self.hits.push((read, bytes));
+            } else {
+                self.in_flight.insert(io.submit(self.task, [read.step(file.id())].into()), (read, file.clone()));
+            }
         }
         self.round.is_complete()
+    }
+
+    /// Returns whether another poll would make progress without a completion.
+    pub(crate) fn has_hits(&self) -> bool {
+        !self.hits.is_empty()
     }
 
     /// Opens the file of the next read, unless the reads in flight keep too many others open.

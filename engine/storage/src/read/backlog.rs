@@ -34,7 +34,7 @@ const STRETCH_DIVISOR: u64 = 4;
 const STRETCH_BYTES_MIN: u64 = 1 << 20;
 const STRETCH_BYTES_MAX: u64 = 16 << 20;
 /// The bytes that are read, and those that are scanned, per iteration. A produce request waits for several iterations.
-const BYTES_PER_ITERATION: usize = 256 << 10;
+const BYTES_PER_ITERATION: usize = 512 << 10;
 /// Starting and completing a read takes as much CPU time as this many further bytes.
 const READ_OVERHEAD_BYTES: usize = 8 << 10;
 /// The first read of a pool's job that has only an index entry: the default `index.interval.bytes`. Later ones double.
@@ -110,9 +110,8 @@ impl BacklogReads {
         if let Some((round, _)) = self.rounds.iter_mut().find(|(round, _)| round.owns(op)) {
             round.handle_completion(op, result);
             self.unpolled = self.rounds.len();
-        } else if let Some(file) = self.ahead.handle_completion(op) {
-            // The error is left to the reader that needs those bytes.
-            io.close(result.is_err().then_some(file));
+        } else if self.ahead.owns(op) {
+            self.ahead.handle_completion(op, result, io);
         } else {
             return Some(result);
         }
@@ -172,10 +171,16 @@ impl BacklogReads {
             self.unpolled -= 1;
             let (mut round, jobs) = self.rounds.pop_front().expect("the rounds were counted");
             let is_complete = round.poll_with(journal, io, |read, io| {
-                started_bytes += READ_OVERHEAD_BYTES + read.len() as usize;
                 self.ahead.handle_read(now, read, journal, io);
+                let found = self.ahead.find(read, journal);
+                started_bytes +=
+                    if found.is_some() { read.wanted_bytes() } else { READ_OVERHEAD_BYTES + read.len() as usize };
+                found
             });
             if !is_complete {
+                if round.has_hits() {
+                    self.unpolled = self.rounds.len() + 1;
+                }
                 self.rounds.push_back((round, jobs));
                 continue;
             }

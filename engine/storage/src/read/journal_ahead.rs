@@ -3,20 +3,22 @@
 //! The journal is divided into *regions* of 32 cells. Skipping a cell saves about as much as another operation costs, so a
 //! region is *dense*, and cheapest to read whole, once reads have touched most of its cells. They may be of different readers,
 //! such as the consumers of a group. After a run of dense regions, about as many more are read ahead.
+//!
+//! The last regions also stay in memory. Otherwise the kernel would copy nearly all of a region for each consumer of a group.
 
 use alloc::collections::{BTreeMap, VecDeque};
 use alloc::vec;
 
-use corelog_base::io::{FileId, OpId, OpenMode, Step, StorageTask};
+use bytes::Bytes;
+use corelog_base::io::{FileId, IoResult, OpId, OpenMode, Step, StorageTask};
 use corelog_base::types::{Instant, Micros};
 
-use crate::backlog::read::MergedRead;
+use crate::backlog::read::{MergedRead, REGION_BYTES};
 use crate::journal::{Journal, JournalId};
 use crate::submit::Io;
 
-const CELL_BYTES: u64 = 32 << 10;
 const REGION_CELLS: u64 = u32::BITS as u64;
-const REGION_BYTES: u64 = REGION_CELLS * CELL_BYTES;
+const CELL_BYTES: u64 = REGION_BYTES / REGION_CELLS;
 /// Randomly placed batches touch this many cells if they are one cell apart on average.
 const DENSE_CELLS: u32 = 20;
 /// Regions in flight. Twice as many may be while readers wait for them.
@@ -54,7 +56,9 @@ pub(super) struct JournalReadAhead {
     /// The last regions that became dense. Earlier ones are forgotten, so that readers far behind get their own read-ahead.
     dense: VecDeque<RegionId>,
     queued: VecDeque<RegionId>,
-    in_flight: BTreeMap<OpId, FileId>,
+    in_flight: BTreeMap<OpId, (RegionId, FileId)>,
+    /// The bytes of the regions that were read last, oldest first. Like cached pages, they may be stale.
+    buffers: VecDeque<(RegionId, Bytes)>,
     /// The most regions ahead of one run.
     window: u64,
     /// The requested regions that no reader has reached.
@@ -79,7 +83,17 @@ impl JournalReadAhead {
     }
 
     pub(super) fn memory(&self) -> usize {
-        self.in_flight.len() * REGION_BYTES as usize
+        (self.in_flight.len() + self.buffers.len()) * REGION_BYTES as usize
+    }
+
+    /// Returns the bytes of `read`, if they are in memory.
+    pub(super) fn find(&self, read: &MergedRead, journal: &Journal) -> Option<Bytes> {
+        let number = (read.file.0, read.file.1 * regions_per_file(journal) + read.range.start / REGION_BYTES);
+        let (_, buffer) = self.buffers.iter().find(|(region, _)| *region == number)?;
+
+        let start = (read.range.start % REGION_BYTES) as usize;
+        let end = start + read.len() as usize;
+        (end <= buffer.len()).then(|| buffer.slice(start..end))
     }
 
     /// Records a read that is about to start.
@@ -143,7 +157,6 @@ impl JournalReadAhead {
         }
     }
 
-    /// Reads a region, only to discard the bytes. Unlike advice to the kernel, a read reports when the device is done.
     fn start(&mut self, (id, number): RegionId, journal: &Journal, io: &mut Io<'_>) {
         let ordinal = number / regions_per_file(journal);
         if journal.is_file_complete((id, ordinal))
@@ -153,17 +166,32 @@ impl JournalReadAhead {
             let offset = number % regions_per_file(journal) * REGION_BYTES;
             let open = Step::Open { file, path, mode: OpenMode::READ_BUFFERED };
             let read = Step::Read { file, offset, len: REGION_BYTES as usize };
-            self.in_flight.insert(io.submit(StorageTask::Read, vec![open, read, Step::Close { file }]), file);
+            let op = io.submit(StorageTask::Read, vec![open, read, Step::Close { file }]);
+            self.in_flight.insert(op, ((id, number), file));
         }
     }
 
-    /// Ends operation `op` if it reads ahead, and returns its file.
-    pub(super) fn handle_completion(&mut self, op: OpId) -> Option<FileId> {
-        self.in_flight.remove(&op)
+    pub(super) fn owns(&self, op: OpId) -> bool {
+        self.in_flight.contains_key(&op)
+    }
+
+    pub(super) fn handle_completion(&mut self, op: OpId, result: IoResult, io: &mut Io<'_>) {
+        let (number, file) = self.in_flight.remove(&op).expect("the region is in flight");
+        match result {
+            Ok(mut reads) => self.buffers.push_back((number, reads.pop().unwrap_or_default())),
+            // The error is left to the reader that needs those bytes.
+            Err(_) => io.close([file]),
+        }
+
+        // One window is ahead of a group, and its members are spread over up to two more.
+        if self.buffers.len() > (3 * self.window as usize).min(self.cached_max / 2) {
+            self.buffers.pop_front();
+        }
     }
 
     pub(super) fn expire(&mut self, now: Instant) {
         self.regions.retain(|_, region| now < region.expires_at);
+        self.buffers.retain(|(number, _)| self.regions.contains_key(number));
         self.unused = self.regions.values().filter(|region| region.is_unused()).count();
     }
 }
