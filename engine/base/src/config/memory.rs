@@ -11,13 +11,17 @@
 //!
 //! One request at a time may exceed the frame budget, up to the size of the last quarter, which is rarely in use.
 //!
-//! The on-disk journal is sized to a quarter of the budget, up to 1 GiB, because the records since the last checkpoint
-//! must fit in the tail cache. The backlog need not: it is read from disk, and the journal grows for it.
+//! The on-disk journal is sized to a quarter of the budget, because the records since the last checkpoint must fit in the
+//! tail cache. The backlog need not: it is read from disk, and the journal grows for it.
 
 /// Minimum memory budget per shard.
 pub const MEMORY_BYTES_MIN: u64 = 64 << 20;
 
+/// Bounds the replay after a crash.
 const JOURNAL_BYTES_MAX: u64 = 1 << 30;
+/// Beyond this many shards, that bound grows with them. Each then has four files of the default size: one that is written back,
+/// one that is being filled, a free one and the reserve.
+const JOURNAL_SHARDS_MAX: u64 = 4;
 
 /// The division of a broker's memory, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,8 +72,8 @@ impl MemoryBudget {
 
     /// Returns the budget of one of `shards` shards. `total` and `frames` stay node-wide.
     #[must_use]
-    pub const fn per_shard(self, shards: u64) -> Self {
-        let journal = self.journal / shards;
+    pub fn per_shard(self, shards: u64) -> Self {
+        let journal = (self.total / 4 / shards).min(JOURNAL_BYTES_MAX / shards.min(JOURNAL_SHARDS_MAX));
         let tail = self.tail / shards;
         let reads = self.reads / shards;
         Self {
@@ -87,6 +91,15 @@ impl MemoryBudget {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn shard_of_a_large_server_has_the_budget_of_a_single_one() {
+        let single = MemoryBudget::from_total(1 << 30);
+        for shards in [2, 8, 32] {
+            let part = MemoryBudget::from_total(shards << 30).per_shard(shards);
+            assert_eq!(MemoryBudget { total: single.total, frames: single.frames, ..part }, single);
+        }
+    }
 
     #[test]
     fn a_quarter_stays_unassigned() {
