@@ -51,8 +51,18 @@ impl DirectDisk {
         let direct = direct_io(&directory)?;
         let block = direct.offset.max(direct.memory).max(BLOCK_BYTES_MIN).next_power_of_two();
         let (other_log_dirs, open, leased, buffers) = Default::default();
+        let syncs = vec![Default::default()];
         Ok(Self {
-            files: DiskFiles { directory, other_log_dirs, open, leased, buffers, block, direct_io: direct.offset > 0 },
+            files: DiskFiles {
+                directory,
+                other_log_dirs,
+                syncs,
+                open,
+                leased,
+                buffers,
+                block,
+                direct_io: direct.offset > 0,
+            },
         })
     }
 
@@ -64,6 +74,7 @@ impl DirectDisk {
         let path = |number| if offline.contains(number) { String::from(".") } else { log_dir(number) };
         let open = |number| nix::fcntl::openat(&files.directory, path(number).as_str(), flags, Mode::empty());
         files.other_log_dirs = (1..count).map(open).collect::<Result<_, _>>()?;
+        files.syncs.resize_with(1 + files.other_log_dirs.len(), Default::default);
         for directory in files.other_log_dirs.iter() {
             let direct = direct_io(directory)?;
             files.block = files.block.max(direct.offset.max(direct.memory).next_power_of_two());

@@ -29,6 +29,7 @@ use super::open_file::OpenFile;
 use super::path::{checked_dir_path, checked_path};
 use super::ring::{Dispatch, FileOp, Op, Quiesced, Ring, Token};
 use super::shared_file::{LeasedFile, ReadBuffers};
+use super::sync_group::SyncGroup;
 
 /// Vectors per write (`UIO_MAXIOV`).
 const IOVECS_MAX: usize = 1024;
@@ -44,6 +45,8 @@ pub struct DiskFiles {
     pub(crate) directory: OwnedFd,
     /// The log directories from number 1 on. Paths reach them through links in the data directory.
     pub(crate) other_log_dirs: Vec<OwnedFd>,
+    /// By log directory, and the same for all shards.
+    pub(crate) syncs: Vec<Arc<SyncGroup>>,
     pub(crate) open: HashMap<FileId, OpenFile>,
     /// The files that were moved out of `open` by [`Step::Share`].
     pub(crate) leased: HashMap<FileId, Weak<LeasedFile>>,
@@ -294,6 +297,7 @@ impl DiskFiles {
         let part = |directory, other_log_dirs| Self {
             directory,
             other_log_dirs,
+            syncs: self.syncs.clone(),
             open: HashMap::new(),
             leased: HashMap::new(),
             buffers: ReadBuffers::default(),
@@ -581,8 +585,11 @@ fn spawn_sync_all(files: &DiskFiles, log_dir: u8) -> Result<Arc<EventFd>, Errno>
     let event = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
     let directory = files.log_dir(log_dir).try_clone().map_err(to_errno)?;
     let status = Arc::clone(&event);
+
+    let group = Arc::clone(&files.syncs[usize::from(log_dir)]);
+    let ticket = group.ticket();
     let sync = move || {
-        let errno = sync_all(&directory, log_dir).err().map_or(0, |errno| errno as u64);
+        let errno = group.sync(ticket, || sync_all(&directory, log_dir)).err().map_or(0, |errno| errno as u64);
         // A single write cannot overflow the counter.
         let _ = status.write(1 + errno);
     };

@@ -29,6 +29,7 @@ pub(crate) mod slot;
 pub(crate) mod socket;
 pub(crate) mod splice;
 pub mod stop;
+mod sync_group;
 
 /// Returns random bytes from the kernel.
 pub(crate) fn random<const N: usize>() -> std::io::Result<[u8; N]> {
