@@ -1,7 +1,7 @@
 //! The TLS layer of a connection, between its socket and its framing.
 //!
-//! Input always arrives in chunks and is decrypted at once in a per-reactor buffer. Within a large frame, the data that
-//! is already queued in the socket is read into that buffer too, and the plaintext is appended to the frame. Responses
+//! Input always arrives in chunks and is decrypted at once in a per-reactor buffer. After a full chunk, the data that is
+//! already queued in the socket is read into that buffer too. The plaintext of a large frame is appended to it. Responses
 //! stay unencrypted until the socket is idle, and are then encrypted one slice at a time. Invariants:
 //! - Nothing is received while decrypted input waits for frame memory.
 //! - A connection holds at most one encrypted slice, and an idle connection holds no buffer.
@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use bytes::{Buf, Bytes, BytesMut};
 use corelog_base::io::{Piece, Pieces};
 use corelog_tls::{RECORD_BYTES_MAX, Session, SessionError, encrypted_bytes_max};
+use corelog_wire::limits::FRAME_PREFIX_BYTES;
 
 use super::{CloseReason, Connection, Io, LargeFrame, progress_bytes};
 use crate::net::frame_decoder::SMALL_BYTES;
@@ -19,6 +20,9 @@ use crate::runtime::socket::Socket;
 
 /// Ciphertext decrypted per receive. It exceeds a session's incomplete input plus a chunk.
 const SCRATCH_BYTES: usize = 256 << 10;
+/// Ciphertext read beyond the room of a large frame. A full record exceeds a chunk, so without this, the start and the end of
+/// a frame would each take another iteration, and be copied to the session and back.
+const READ_AHEAD_BYTES: usize = encrypted_bytes_max(2 * RECORD_BYTES_MAX);
 /// Plaintext encrypted per send.
 const SLICE_BYTES: usize = 128 << 10;
 /// Only the last record of a slice can be short.
@@ -38,7 +42,7 @@ pub(crate) struct TlsBuffers {
 /// The TLS state of a connection.
 pub(crate) struct Tls {
     session: Box<Session>,
-    /// Decrypted input that is not framed yet: at most two records between calls.
+    /// Decrypted input that is not framed yet: at most [`READ_AHEAD_BYTES`] between calls.
     input: Vec<u8>,
     /// Bytes received since the stall timer was last reset.
     progress: usize,
@@ -187,21 +191,37 @@ impl Connection {
 
     /// Decrypts and frames a received chunk.
     pub(super) fn decrypt_chunk(&mut self, buffer: u16, len: usize, io: &mut Io<'_>) -> Result<(), CloseReason> {
+        let begins_frame = self.large.is_none();
+        self.decrypt(Some((buffer, len)), io)?;
+
+        // The frame now has a buffer for the rest.
+        if begins_frame && self.more_expected && self.large.as_ref().is_some_and(|large| large.room() > 0) {
+            self.decrypt(None, io)?;
+        }
+        Ok(())
+    }
+
+    /// Decrypts and frames a chunk, given by its buffer and length, and the data that is queued in the socket.
+    fn decrypt(&mut self, chunk: Option<(u16, usize)>, io: &mut Io<'_>) -> Result<(), CloseReason> {
         let tls = self.tls.as_deref_mut().expect("the connection uses TLS");
 
         // The incomplete record from the previous chunk goes first, because a record is decrypted in one piece.
         let scratch = io.tls_buffers.scratch();
         let kept = tls.session.incomplete_input().len();
-        let mut end = kept + len;
+        let mut end = kept;
         scratch[..kept].copy_from_slice(tls.session.incomplete_input());
-        io.ring.provided().take(buffer);
-        scratch[kept..end].copy_from_slice(io.ring.provided().read(buffer, len));
-        io.ring.provided().give_back(buffer);
+        if let Some((buffer, len)) = chunk {
+            end += len;
+            io.ring.provided().take(buffer);
+            scratch[kept..end].copy_from_slice(io.ring.provided().read(buffer, len));
+            io.ring.provided().give_back(buffer);
+        }
 
-        let room = self.large.as_ref().map_or(0, LargeFrame::room).min(SCRATCH_BYTES);
-        if len == CHUNK_BYTES && room > end {
-            end += self.socket.receive_now(&mut scratch[end..room]);
-            self.more_expected = end == room;
+        let room = self.large.as_ref().map_or(0, LargeFrame::room);
+        let wanted = (room + READ_AHEAD_BYTES).min(SCRATCH_BYTES);
+        if chunk.is_none_or(|(_, len)| len == CHUNK_BYTES) && wanted > end {
+            end += self.socket.receive_now(&mut scratch[end..wanted]);
+            self.more_expected = end == wanted;
         }
 
         tls.progress += end - kept;
@@ -210,6 +230,7 @@ impl Connection {
             tls.progress = 0;
         }
 
+        tls.input.reserve(end.saturating_sub(room));
         let decrypted = tls.session.decrypt_in_place(&mut scratch[..end], |mut plaintext| {
             if let Some(large) = &mut self.large {
                 large.append(&mut plaintext);
@@ -249,7 +270,11 @@ impl Connection {
                 }
                 None if rest.is_empty() => break,
                 None => {
-                    let (chunk, later) = rest.split_at(rest.len().min(SMALL_BYTES));
+                    // The decoder would copy the start of a large frame once more, so it gets only the length.
+                    let is_large = self.decoder.partial_bytes() == 0
+                        && rest.first_chunk().is_some_and(|prefix| u32::from_be_bytes(*prefix) as usize > SMALL_BYTES);
+                    let (chunk, later) =
+                        rest.split_at(if is_large { FRAME_PREFIX_BYTES } else { rest.len().min(SMALL_BYTES) });
                     let length = self.decoder.feed(chunk, self.frame_limit(io), &mut self.frames);
                     if let Some(length) = length.map_err(|error| self.handle_bad_length(error, input.clone(), io))? {
                         let head = self.decoder.take_large();
