@@ -99,6 +99,16 @@ pub(super) struct Device {
     /// Indexed by [`Class`].
     share_clocks: [Clock; Class::ALL.len()],
     commit_clock: Clock,
+    round: Round,
+}
+
+/// Spaced commits of all shards start together, in *rounds*. A request that spans shards then waits half a round on average. If the
+/// shards took turns, it would always wait for the one that has just committed. The file system can also merge their syncs.
+#[derive(Debug, Default)]
+struct Round {
+    end: Instant,
+    /// The operations of the commits after the first.
+    later_operations: u64,
 }
 
 /// The periods since the last [`Sample`].
@@ -127,6 +137,7 @@ impl Device {
             spare_clock: Clock::default(),
             share_clocks: Default::default(),
             commit_clock: Clock::default(),
+            round: Round::default(),
         };
         device.divide_budget(Instant::ZERO, 0);
         device
@@ -239,8 +250,19 @@ impl Device {
 
     /// Charges commits, and returns when the shard's next one is due.
     pub(super) fn charge_commits(&mut self, now: Instant, load: Load) -> CommitTimes {
-        let clock = self.commit_clock.advance(Instant(now.0.saturating_sub(CATCH_UP.0)), load, self.rates.commits);
-        let due = |load| if clock.due(load) > now { clock.due(load) } else { Instant::ZERO };
-        CommitTimes { small: due(Load::writes(0, 1)), any: due(Load::writes(1, 0)) }
+        let from = Instant(now.0.saturating_sub(CATCH_UP.0));
+        let mut clock = self.commit_clock.advance(from, load, self.rates.commits);
+
+        if now < self.round.end {
+            self.round.later_operations += load.write_operations();
+        } else {
+            // The other shards are expected to commit as in the last round. The next one makes up for a difference.
+            let expected = Load::writes(0, self.round.later_operations);
+            let end = clock.advance(from, expected, self.rates.commits).due(Load::writes(0, 1));
+            self.round = Round { end, later_operations: 0 };
+        }
+
+        let unless_past = |at: Instant| if at > now { at } else { Instant::ZERO };
+        CommitTimes { small: unless_past(self.round.end), any: unless_past(clock.due(Load::writes(1, 0))) }
     }
 }

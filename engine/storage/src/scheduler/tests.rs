@@ -164,6 +164,33 @@ fn overlapping_stalls_count_once() {
 }
 
 #[test]
+fn spaced_commits_of_all_shards_start_together() {
+    const STEP_US: u64 = 100;
+    const STEPS: u64 = 20_000;
+    for shards in [1, 8, 32] {
+        let mut device = Device::new(CLOUD_LIMITS);
+        let mut due = vec![Instant::ZERO; shards];
+        let mut commits = 0;
+        let mut waited_us = 0;
+        for step in 0..STEPS {
+            // The shards get their first records at different times.
+            let now = Instant(step * STEP_US);
+            for at in due.iter_mut().take(1 + step as usize / 7).filter(|at| **at <= now) {
+                *at = device.charge_commits(now, Load::writes(4_096, 3)).small;
+                commits += 1;
+            }
+
+            // The wait of a request that arrives now, with records for every shard.
+            waited_us += due.iter().max().unwrap().saturating_duration_since(now).0;
+        }
+
+        assert!((1_660..1_740).contains(&commits), "{shards} shards: {commits} commits are not 85% of the limit");
+        let round_us = STEPS * STEP_US * shards as u64 / commits;
+        assert!(waited_us / STEPS < round_us * 6 / 10, "{shards} shards: {} of {round_us} us", waited_us / STEPS);
+    }
+}
+
+#[test]
 fn pieces_preserve_data_and_error_index() {
     let bytes: Bytes = (0..600 << 10).map(|index: u32| (index % 251) as u8).collect();
     let data = smallvec![bytes.slice(..4_096), bytes.slice(4_096..)];
