@@ -66,6 +66,12 @@ pub const ZERO_COPY_BYTES_MIN: usize = 16 << 10;
 pub const LINGER: Micros = Micros::from_millis(1);
 /// Idle time after which a *closing commit* is written: an empty one whose mark shows that the last one was durable.
 pub const CLOSE_AFTER: Micros = Micros::from_millis(100);
+
+/// Returns that time for one of `shards` journals. Under a light load that is spread over many, nearly every commit would get a
+/// closing commit, so a node writes at most 40 per second, or one for each shard.
+pub(crate) fn close_after(shards: u32) -> Micros {
+    Micros::from_millis(25 * u64::from(shards)).clamp(CLOSE_AFTER, Micros::from_secs(1))
+}
 /// Maximum number of files in a ring. File names have four digits.
 pub const SLOTS_MAX: u32 = 10_000;
 /// Maximum file size in bytes. Positions in a file have 32 bits.

@@ -197,6 +197,8 @@ pub struct Journal {
     /// The highest durability mark that is itself durable.
     marked_durable: u64,
     last_submit: Instant,
+    /// The idle time before a closing commit.
+    pub(crate) close_after: Micros,
     /// The generation of the newest checkpoint or snapshot that is durable.
     checkpoint_generation: u32,
     /// Number of full-length or retired files found by recovery.
@@ -237,6 +239,7 @@ impl Journal {
             durable_entries: start.end,
             marked_durable: start.marked_durable,
             last_submit: Instant::ZERO,
+            close_after: CLOSE_AFTER,
             checkpoint_generation: 0,
             files_found: start.files,
             closed: false,
@@ -1040,7 +1043,7 @@ impl Journal {
     }
 
     fn closing_due(&self) -> Option<Instant> {
-        self.needs_closing_commit().then_some(self.last_submit + CLOSE_AFTER)
+        self.needs_closing_commit().then_some(self.last_submit + self.close_after)
     }
 
     /// Returns whether the journal is idle with durable entries that no durability mark on disk covers.
@@ -1054,7 +1057,7 @@ impl Journal {
         self.position.is_some_and(|at| at.offset + len <= self.geometry.file_len) || self.ring.free() > 0
     }
 
-    /// Writes a closing commit when the journal has been idle for [`CLOSE_AFTER`] and needs one.
+    /// Writes a closing commit when the journal has been idle for long enough and needs one.
     #[inline]
     pub fn close_if_idle(&mut self, now: Instant, metadata_offset: u64, ids: &mut Ids, actions: &mut Vec<Action>) {
         if self.closing_due().is_some_and(|deadline| deadline <= now) {

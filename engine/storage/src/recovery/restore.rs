@@ -52,6 +52,7 @@ impl StoreBuilder<'_> {
         let lost_files = core::mem::take(&mut shard.journal.lost_backlog_files);
         let mut journal = Journal::start(recovery.disk, shard.journal, recovery.incarnation, &mut ids)?;
         journal.set_checkpoint_generation(shard.generation);
+        journal.close_after = crate::journal::close_after(shard.topology.shard_count);
 
         let seed = self.seed ^ u64::from(shard.topology.shard_id.0).wrapping_mul(SEED_STEP);
         let limits = log_limits(config, seed, self.has_reliable_syncfs);
