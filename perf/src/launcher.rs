@@ -100,11 +100,10 @@ impl<'a> Cluster<'a> {
         output(std::process::Command::new("sh").args(["-c", script, "sh"]).arg(self.dir()))?;
 
         let dir = self.dir.0.display();
-        self.setup
-            .properties
-            .extend(["ssl.keystore.type=PEM".to_owned(), format!("ssl.keystore.location={dir}/key.pem")]);
-        let client =
-            format!("security.protocol=SSL\nssl.truststore.type=PEM\nssl.truststore.location={dir}/trusted.pem\n");
+        let trust = format!("ssl.truststore.type=PEM\nssl.truststore.location={dir}/trusted.pem");
+        let keys = format!("ssl.keystore.type=PEM\nssl.keystore.location={dir}/key.pem");
+        self.setup.properties.extend(keys.lines().chain(trust.lines()).map(str::to_owned));
+        let client = format!("security.protocol=SSL\n{trust}\n");
         fs::write(self.dir().join("client.properties"), client).map_err(Error::at_path(self.dir()))
     }
 

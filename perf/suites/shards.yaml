@@ -2,9 +2,12 @@
 # Unless a row sets `cores`, all shards share one. `--set callgrind=true` counts instructions, and needs Valgrind.
 variables:
   memory: 4G
+  # With the default size, the journals of 32 shards would take gigabytes.
+  journal-file-bytes: 8388608
   jars: target/clients/jars
   partitions: 128
   rate: 200
+  replication: PLAINTEXT
   lead-in: 5
   seconds: 15
   record-bytes: 200
@@ -13,9 +16,10 @@ variables:
   consumer: ""
   timing: --keep --warm-up ${lead-in} --duration ${seconds}
 
-# With the default size, the journals of 32 shards would take gigabytes.
 properties:
-  - corelog.journal.file.bytes=8388608
+  - corelog.journal.file.bytes=${journal-file-bytes}
+  - inter.broker.listener.name=${replication}
+  - group.initial.rebalance.delay.ms=0
 
 counters:
   shard messages: corelog_shard_messages_total
@@ -58,15 +62,17 @@ rows:
     with: { nodes: 3, memory: 1G }
     steps:
       - measure bench run partitions-100 --partitions ${partitions} --rate ${rate} --subscriptions 3 --consumers 2 ${timing}
+
+  # Clients and replication use TLS. The lead-in fills the caches, whose first use costs page faults.
   - name: replicas-tls
-    with: { nodes: 3, memory: 1G, tls: true, record-bytes: 990 }
-    steps:
-      - &heavy measure bench run partitions-100 --rate 30000 --record-size ${record-bytes} ${timing}
+    with:
+      { nodes: 3, memory: 256M, tls: true, replication: SSL, journal-file-bytes: 16777216, partitions: 100, rate: 20000,
+        record-bytes: 990, lead-in: 10, load: "${bench}" }
 
   # Needs root.
   - name: limited-${shards}
     each: { shards: [1, 8] }
-    with: { volume: ext4, record-bytes: 990, lead-in: 30, seconds: 30 }
+    with: { volume: ext4, journal-file-bytes: 67108864, rate: 30000, record-bytes: 990, lead-in: 30, seconds: 30 }
     steps:
       - limit write 125 3000
-      - *heavy
+      - measure bench run partitions-100 --rate ${rate} --record-size ${record-bytes} ${timing}
