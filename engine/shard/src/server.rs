@@ -842,8 +842,11 @@ impl KafkaServer {
                         };
                         self.forwarded.forward(env, *shard, Request { part, ..original().clone() });
                     }
-                } else if matches!(operation, Delayed::Produce(_)) && !registrations.partitions.is_empty() {
-                    // A slow follower must not use up the origin's forwarding budget.
+                } else if matches!(operation, Delayed::Produce(_))
+                    && (!registrations.partitions.is_empty()
+                        || request.is_some_and(|it| scatter_gather::is_large(&env.cx, it)))
+                {
+                    // The wait for a follower, or of large requests for a sync, must not use up the origin's credit.
                     env.send_response(id, ShardResponse::Appended);
                 }
 

@@ -135,7 +135,7 @@ pub(crate) enum ShardResponse {
     Complete(SubResponse),
     /// The request failed, and the origin must close the connection.
     Failed(RequestError),
-    /// A Produce request was appended and waits for replication. Its frame is no longer held.
+    /// A Produce request was appended and waits for replication or a sync. Its frame is no longer held.
     Appended,
     /// A sub-fetch has started reading from disk.
     Reading,

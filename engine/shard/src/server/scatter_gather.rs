@@ -92,6 +92,11 @@ impl ForwardedRequests {
     }
 }
 
+/// Whether the five requests that a producer has in flight would exceed its credit, were they all like this one.
+pub(super) fn is_large(cx: &Context<'_>, request: &Request) -> bool {
+    5 * request.frame.len() > budget(cx) / 3
+}
+
 /// Returns the shard's budget in bytes. One owner can get half of it, and one connection a third.
 fn budget(cx: &Context<'_>) -> usize {
     let half = cx.config.memory.frames / limits::FORWARDED_MEMORY_DIVISOR / u64::from(cx.topology.shard_count);
