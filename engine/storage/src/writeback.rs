@@ -52,6 +52,9 @@ const RELEASE_DELAY: Micros = Micros::from_secs(5);
 const INCOMPLETE_RETRY_DELAY: Micros = Micros::from_millis(50);
 /// The share of the device for copies whose locks a pass may be waiting for.
 const BLOCKING_COPY_PERCENT: u64 = 10;
+/// With more shards, a pass does not wait for spare bandwidth. Each would start writes that it must complete, and together those
+/// would take the device for seconds.
+const WAITING_SHARDS_MAX: u32 = 4;
 
 /// The phase of the current pass.
 #[derive(Debug)]
@@ -462,7 +465,8 @@ impl WriteBack {
         }
 
         // Once there is a backlog, even the guaranteed share would be taken from producers.
-        let is_saturated = !cx.tails.backlog().is_empty() && !cx.io.scheduler.has_spare();
+        let has_many_shards = cx.io.scheduler.commits.shards > WAITING_SHARDS_MAX;
+        let is_saturated = (has_many_shards || !cx.tails.backlog().is_empty()) && !cx.io.scheduler.has_spare();
         // This leaves time for the writes that have started.
         let is_behind =
             cx.tails.dirty_bytes() > self.dirty_trigger / 2 * 3 || self.demand(cx.journal, cx.tails).is_urgent;

@@ -40,7 +40,7 @@ impl Submission {
 /// Times a shard's commits from their submission until they are written.
 #[derive(Debug, Default)]
 pub(crate) struct CommitLatency {
-    shards: u32,
+    pub(crate) shards: u32,
     pub(crate) submitted_sequence: u64,
     submitted_bytes: u64,
     written_bytes: u64,
