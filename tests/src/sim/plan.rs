@@ -600,6 +600,7 @@ fn producer(random: &mut Random, topic: &TopicSpec) -> ClientPlan {
         burst: 1..burst,
         keys,
         is_idempotent,
+        padding_bytes: 0,
         is_committed_on_ack: true,
     };
     ClientPlan::Producer(plan, config)

@@ -319,6 +319,9 @@ impl World {
         if self.plan.scenario == Some(Scenario::SickNode) {
             self.run_beside_sick_node();
         }
+        if self.plan.scenario == Some(Scenario::SaturatedDisk) {
+            self.run_on_saturated_disk();
+        }
         if self.plan.scenario == Some(Scenario::StalledShard) {
             self.run_beside_stalled_shard();
         }

@@ -101,6 +101,7 @@ impl Plan {
             burst: 20..200,
             keys: if topic.rules.is_compacted { 20 } else { 0 },
             is_idempotent: true,
+            padding_bytes: 0,
             is_committed_on_ack: true,
         };
         self.topics.push(topic);

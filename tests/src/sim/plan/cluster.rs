@@ -231,6 +231,7 @@ pub(super) fn producer(topic: &TopicSpec, interval_ms: u64, is_idempotent: bool)
         burst: 1..6,
         keys: if topic.rules.is_compacted { 20 } else { 0 },
         is_idempotent,
+        padding_bytes: 0,
         is_committed_on_ack: is_idempotent,
     };
     ClientPlan::Producer(plan, config)

@@ -1,14 +1,14 @@
-//! A node whose disk has enough throughput for its producers, but not for background work at full speed.
+//! A node whose disk has too little throughput for background work at full speed, or even for its producers.
 
 use std::time::Duration;
 
-use corelog_base::config::MemoryBudget;
+use corelog_base::config::{MEMORY_BYTES_MIN, MemoryBudget};
 use corelog_client::producer::ProducerConfig;
 
 use super::super::disk::RateLimit;
-use super::super::workload::ProducerPlan;
+use super::super::workload::{ProducerPlan, TopicSpec};
 use super::steady::topic;
-use super::{ClientPlan, Fault, NodePlan, Plan, Target, small_config};
+use super::{ClientPlan, Fault, LONG_TIMEOUT, NodePlan, Plan, Target, small_config};
 
 const JOURNAL_FILE_BYTES: u64 = 8 << 20;
 /// Less than the log, so that a reader from the beginning needs the disk.
@@ -61,6 +61,41 @@ impl Plan {
         plan.faults = vec![(3, Duration::from_secs(25), Target::Node(0), Fault::ClientCrash(0))];
         plan
     }
+
+    /// Returns the plan of [`super::Scenario::SaturatedDisk`].
+    pub(super) fn saturated_disk(seed: u64) -> Self {
+        const SHARDS: u32 = 32;
+        const PRODUCERS: usize = 4;
+
+        // With the least memory and small journal files, every shard reaches its first checkpoint within the run.
+        let mut config = small_config(JOURNAL_FILE_BYTES / 2, &[]);
+        config.memory = MemoryBudget::from_total(u64::from(SHARDS) * MEMORY_BYTES_MIN);
+        let volume = RateLimit {
+            bytes_per_second: THROUGHPUT_MIN,
+            operations_per_second: RateLimit::CLOUD_VOLUME.operations_per_second / THROUGHPUT_DIVISOR,
+            ..RateLimit::CLOUD_VOLUME
+        };
+
+        let mut plan = Self::steady(seed);
+        plan.nodes = vec![NodePlan { disk_rates: vec![volume], ..NodePlan::single(config, SHARDS, ("", 1)) }];
+        plan.topics = vec![TopicSpec { partitions: 100, configs: Vec::new(), ..plan.topics[0].clone() }];
+        plan.request_timeout = LONG_TIMEOUT;
+        plan.length = Duration::from_secs(15);
+
+        // Keys spread each request over the shards. The producers offer about 1.5 times the throughput of the volume.
+        let producer = ProducerPlan {
+            topic: "plain".to_owned(),
+            interval: Duration::from_millis(10),
+            burst: 5..16,
+            keys: 10_000,
+            is_idempotent: true,
+            padding_bytes: 16_000,
+            is_committed_on_ack: true,
+        };
+        let config = ProducerConfig { buffer_bytes: 8 << 20, ..ProducerConfig::default() };
+        plan.set_workload(vec![ClientPlan::Producer(producer, config); PRODUCERS], Vec::new());
+        plan
+    }
 }
 
 fn producer(topic: &str, interval_ms: u64, keys: u32) -> ClientPlan {
@@ -70,6 +105,7 @@ fn producer(topic: &str, interval_ms: u64, keys: u32) -> ClientPlan {
         burst: 50..150,
         keys,
         is_idempotent: true,
+        padding_bytes: 0,
         is_committed_on_ack: true,
     };
     ClientPlan::Producer(plan, ProducerConfig { idempotent: true, linger: Duration::ZERO, ..ProducerConfig::default() })

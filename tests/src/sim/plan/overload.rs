@@ -97,6 +97,7 @@ pub(super) fn producer(topic: &str, interval_ms: u64, burst: Range<usize>) -> Cl
         burst,
         keys: 0,
         is_idempotent: true,
+        padding_bytes: 0,
         is_committed_on_ack: true,
     };
     let config =

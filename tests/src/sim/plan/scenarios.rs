@@ -63,6 +63,8 @@ pub enum Scenario {
     Import,
     /// Producers beside a catch-up reader, compaction and scrubbing, on one node with a rate-limited disk
     LimitedDisk,
+    /// Producers offer 32 shards more than their disk takes, and must get 90% of its throughput
+    SaturatedDisk,
     /// Large bursts that stay in the journal until write-back is required, with random faults
     Backlog,
     /// The load and the stalls of a disk rise and fall, so that a backlog begins and ends, and the node crashes
@@ -121,7 +123,12 @@ impl Scenario {
             | Self::Backlog
             | Self::Tiering
             | Self::Schedules => &[Nodes::Several, Nodes::One],
-            Self::LimitedDisk | Self::Overload | Self::StalledShard | Self::LogDirs | Self::Copies => &[Nodes::One],
+            Self::LimitedDisk
+            | Self::SaturatedDisk
+            | Self::Overload
+            | Self::StalledShard
+            | Self::LogDirs
+            | Self::Copies => &[Nodes::One],
             _ => &[Nodes::Several],
         }
     }
@@ -147,6 +154,7 @@ impl Scenario {
             | Self::Conditional
             | Self::Import
             | Self::LimitedDisk
+            | Self::SaturatedDisk
             | Self::Backlog
             | Self::Tiering
             | Self::Copies
@@ -255,6 +263,7 @@ impl Plan {
                 Scenario::OverlappingFaults => Self::overlapping_faults(seed),
                 Scenario::LossyDisks => Self::lossy_disks(seed),
                 Scenario::LimitedDisk => Self::limited_disk(seed),
+                Scenario::SaturatedDisk => Self::saturated_disk(seed),
                 Scenario::LogDirs => Self::log_dirs(seed),
                 Scenario::StreamsGroups => Self::dense_streams_groups(seed),
                 Scenario::Queues => Self::dense_queues(seed, is_cluster),

@@ -65,8 +65,15 @@ pub(super) fn topic(name: &str, setting: (&str, &str)) -> TopicSpec {
 
 fn producer(topic: &str, is_idempotent: bool, keys: u32, compression: Compression) -> ClientPlan {
     let interval = Duration::from_millis(39);
-    let plan =
-        ProducerPlan { topic: topic.to_owned(), interval, burst: 1..3, keys, is_idempotent, is_committed_on_ack: true };
+    let plan = ProducerPlan {
+        topic: topic.to_owned(),
+        interval,
+        burst: 1..3,
+        keys,
+        is_idempotent,
+        padding_bytes: 0,
+        is_committed_on_ack: true,
+    };
     let config =
         ProducerConfig { compression, idempotent: is_idempotent, linger: Duration::ZERO, ..ProducerConfig::default() };
     ClientPlan::Producer(plan, config)

@@ -22,6 +22,8 @@ pub struct ProducerPlan {
     pub keys: u32,
     /// Whether idempotence is enabled.
     pub is_idempotent: bool,
+    /// The size of a header that makes each record larger; 0 for none.
+    pub padding_bytes: usize,
     /// False for `acks=1` in a cluster, where acknowledged records may be lost.
     pub is_committed_on_ack: bool,
 }
@@ -68,11 +70,13 @@ impl Producer {
         values::write_value(number, &mut self.value);
         let key = if self.plan.keys == 0 { 0 } else { 1 + cx.random.below(self.plan.keys as usize) as u32 };
         let bytes = values::key(key);
+        let padding = vec![0; self.plan.padding_bytes];
+        let headers = [(&b"padding"[..], Some(&padding[..]))];
         let record = NewRecord {
             timestamp: cx.wall_ms,
             key: (key > 0).then_some(&bytes[..]),
             value: Some(&self.value),
-            headers: &[],
+            headers: if padding.is_empty() { &[] } else { &headers },
         };
         // Drop the record if the client cannot accept it.
         if cx.client.produce(cx.now, &self.plan.topic, None, &record, number.into()).is_ok() {

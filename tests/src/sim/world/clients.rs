@@ -113,6 +113,7 @@ impl World {
             burst: 1..6,
             keys: 20,
             is_idempotent: false,
+            padding_bytes: 0,
             is_committed_on_ack: false,
         };
         let producer = ProducerConfig { acks: Acks::Leader, idempotent: false, ..ProducerConfig::default() };

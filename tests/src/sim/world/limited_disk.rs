@@ -14,7 +14,31 @@ const SCRUBBED_BYTES_MIN: u64 = 100 << 20;
 /// The producers write about three times as much.
 const BACKLOG_BYTES_MAX: u64 = 16 << 20;
 
+/// The time in which producers fill the queues before a saturated disk.
+const QUEUEING: Duration = Duration::from_secs(2);
+const SATURATED_PERCENT_MIN: u64 = 90;
+
 impl World {
+    /// Runs the producers, and requires that their batches get nearly all of the disk's throughput.
+    pub(super) fn run_on_saturated_disk(&mut self) {
+        self.run_until(self.now_us + QUEUEING.as_micros() as u64, |_| false);
+        let before = self.appended_bytes();
+        let length_us = self.plan.length.saturating_sub(QUEUEING).as_micros() as u64;
+        self.run_until(self.now_us + length_us, |_| false);
+
+        let rate = (self.appended_bytes() - before) * 1_000_000 / length_us.max(1);
+        let percent = 100 * rate / self.plan.nodes[0].disk_rates[0].bytes_per_second;
+        self.report.count("saturated disk: percent for producers", percent);
+        if percent < SATURATED_PERCENT_MIN {
+            self.history.fail(format!("producers got {percent}% of the disk; the bound is {SATURATED_PERCENT_MIN}%"));
+        }
+    }
+
+    fn appended_bytes(&self) -> u64 {
+        let shards = self.nodes[0].process.iter().flat_map(Process::shards);
+        shards.flat_map(|shard| shard.logs().iter()).map(|log| log.counts().bytes_in).sum()
+    }
+
     /// Runs until the scheduler has measured the disk.
     pub(super) fn warm_up_io_scheduling(&mut self) {
         self.run_until(self.now_us + WARM_UP.as_micros() as u64, |_| false);
