@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use corelog_base::config::MemoryBudget;
-use corelog_base::io::{Action, PEER_VERSION_MAX, PeerIdentity, PeerTarget, Pieces};
+use corelog_base::io::{Action, OpOwner, PEER_VERSION_MAX, PeerIdentity, PeerTarget, Pieces, Step, StorageTask};
 use corelog_base::types::{ConnectionId, Now, ShardId};
 use corelog_metadata::ids::{BrokerId, DirectoryId};
 use corelog_shard::node::Machine;
@@ -24,6 +24,8 @@ pub struct Counts {
     pub messages: usize,
     /// Frames between nodes.
     pub peer_frames: usize,
+    /// Durable commits of the shards' journals.
+    pub commits: usize,
 }
 
 /// Nodes with ids from 1 on. A node's id is also its peer port.
@@ -176,7 +178,12 @@ impl Cluster {
         let per_node = self.machines_per_node;
         let (machine, events) = &mut self.machines[index];
         match action {
-            Action::Io { op, .. } => events.push(Event::Completed { op, result: Ok(Vec::new()) }),
+            Action::Io { op, steps } => {
+                let is_sync =
+                    steps.iter().any(|step| matches!(step, Step::Sync { .. } | Step::Write { durable: true, .. }));
+                self.counts.commits += usize::from(is_sync && op.owner() == OpOwner::Storage(StorageTask::Journal));
+                events.push(Event::Completed { op, result: Ok(Vec::new()) });
+            }
             Action::Reply { connection, pieces } => {
                 events.push(Event::Drained { connection });
                 self.sent.push((connection, pieces));

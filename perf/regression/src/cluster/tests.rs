@@ -1,4 +1,4 @@
-//! Costs that must not grow with the number of shards, counted with three replicas.
+//! Costs that must not grow with the number of shards.
 
 use corelog_wire::api::create_topics::{CreatableReplicaAssignment, CreatableTopic, CreateTopicsRequest};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
@@ -16,10 +16,11 @@ const PARTITIONS: usize = 128;
 /// The last version of Produce and Fetch that names topics.
 const VERSION: i16 = 12;
 
-/// Starts three nodes, of which the first leads all partitions. Returns them with a producer's connection.
-fn start(shards: u16, shard_memory_bytes: u64) -> (Cluster, ConnectionId) {
-    let mut cluster = Cluster::with_shards(3, shards, shard_memory_bytes);
-    let assignment = |partition_index| CreatableReplicaAssignment { partition_index, broker_ids: (&[1, 2, 3]).into() };
+/// Starts `nodes`, of which the first leads all partitions. Returns them with a producer's connection.
+fn start(nodes: u8, shards: u16, shard_memory_bytes: u64) -> (Cluster, ConnectionId) {
+    let mut cluster = Cluster::with_shards(nodes, shards, shard_memory_bytes);
+    let brokers: Vec<_> = (1..=nodes.into()).collect();
+    let assignment = |partition_index| CreatableReplicaAssignment { partition_index, broker_ids: (&brokers).into() };
     let assignments: Vec<_> = (0..PARTITIONS as i32).map(assignment).collect();
     let topics = [CreatableTopic {
         name: "t",
@@ -84,7 +85,7 @@ fn record_costs_the_same_messages_with_any_number_of_shards() {
     const RECORDS: usize = 32;
     const VALUE_BYTES: usize = 10_000;
     for shards in [1, 8, 32] {
-        let (mut cluster, producer) = start(shards, MEMORY_BYTES);
+        let (mut cluster, producer) = start(3, shards, MEMORY_BYTES);
         let consumers =
             [(1, 0), (2, 0), (3, -1)].map(|(shard, epoch)| start_consumer(&mut cluster, shard % shards, epoch));
 
@@ -109,6 +110,45 @@ fn record_costs_the_same_messages_with_any_number_of_shards() {
         println!("{RECORDS} records on {shards} shards: {counts:?}");
         assert!(counts.messages <= if shards == 1 { 0 } else { 12 * RECORDS }, "{shards} shards: {counts:?}");
         assert_eq!(counts.peer_frames, 4 * RECORDS, "{shards} shards");
+        assert_eq!(counts.commits, 3 * RECORDS, "{shards} shards");
+
+        // A shard follows one shard of the leader. The nodes' first shards and control planes also connect to each other.
+        let connections = cluster.links.len() / 2;
+        println!("{connections} connections between nodes");
+        assert!(connections <= 2 * usize::from(shards) + 12, "{shards} shards: {connections} connections");
+    }
+}
+
+#[test]
+fn light_load_costs_the_same_commits_with_any_number_of_shards() {
+    let commits = [1, 8, 32].map(|shards| {
+        let (mut cluster, producer) = start(1, shards, MEMORY_BYTES);
+        cluster.counts = Counts::default();
+        for record in 0..PARTITIONS {
+            cluster.send(producer, produce(record, 100));
+            let until_ms = cluster.now.wall_ms + 20;
+            cluster.run_until(|cluster| cluster.now.wall_ms >= until_ms);
+        }
+        cluster.await_responses(PARTITIONS);
+        cluster.counts.commits
+    });
+
+    assert_eq!(commits, [PARTITIONS; 3]);
+}
+
+#[test]
+fn busy_partition_fills_a_fetch_with_any_number_of_shards() {
+    for shards in [1, 32] {
+        let (mut cluster, producer) = start(3, shards, 1 << 30);
+        let (consumer, _) = start_consumer(&mut cluster, shards - 1, -1);
+        for _ in 0..20 {
+            cluster.send(producer, produce(0, 100_000));
+        }
+        cluster.await_responses(20);
+
+        // Ten batches fit the limit of a partition.
+        cluster.send(consumer, fetch(0, -1, 0..PARTITIONS, 0));
+        assert_eq!(cluster.await_responses(1)[0].len() / 100_000, 10, "{shards} shards");
     }
 }
 
@@ -116,7 +156,7 @@ fn record_costs_the_same_messages_with_any_number_of_shards() {
 #[test]
 fn follower_gets_8_mb_per_round_trip_with_1_gib_per_shard() {
     for shards in [1, 8] {
-        let (mut cluster, producer) = start(shards, 1 << 30);
+        let (mut cluster, producer) = start(3, shards, 1 << 30);
         let request = produce(0, 1_000_000);
         for _ in 0..8 {
             cluster.send(producer, request.clone());
