@@ -130,7 +130,13 @@ fn create_acls(brokers: &[SocketAddr], acls: Vec<AclBinding>) {
     let creations = &*acls.iter().map(acls::creation).collect::<Vec<_>>().leak();
     for broker in brokers {
         let client = &mut Client::connect(*broker).unwrap();
-        let created = call(client, 3, &CreateAclsRequest { creations: creations.into() });
+
+        // A slow machine can take longer than an election timeout to apply this many. Clients then repeat the request.
+        let created = poll(WAIT_MAX, || {
+            let created = call(client, 3, &CreateAclsRequest { creations: creations.into() });
+            created.results.iter().all(|result| result.error_code != ErrorCode::REQUEST_TIMED_OUT).then_some(created)
+        });
+        let created = created.expect("the cluster has a controller");
         assert!(created.results.iter().all(|result| result.error_code.is_none()), "{created:?}");
         let is_applied = poll(WAIT_MAX, || {
             let stored = acls::described(&call(client, 3, &acls::description(&AclFilter::default()))).ok()?;

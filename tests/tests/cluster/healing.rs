@@ -189,9 +189,19 @@ fn busy_partitions_of_one_shard_spread_over_both() {
     // These begin on the same shard.
     let busy: Vec<i32> = (0..96).step_by(4).collect();
     let batch = batch_of_size(200);
-    let mut last_offsets = vec![-1; busy.len()];
+    let mut last_offsets = vec![0; busy.len()];
+
+    // Only a shard with a load of 20 MB/s gets relief. A slow machine does not reach that with small requests, so this is read too.
+    let first = batch_of_size(500_000);
+    for partition in &busy {
+        assert_eq!(client.produce("t", *partition, Some(&first)).unwrap().error, ErrorCode::NONE);
+    }
+
     wait_until("no shard has over 1.25 times the mean load", || {
-        for _ in 0..200 {
+        for _ in 0..5 {
+            busy.iter().for_each(|partition| _ = client.send_fetch("t", *partition, 0, 1, 0).unwrap());
+            busy.iter().for_each(|_| _ = client.receive_fetched().unwrap());
+
             busy.iter().for_each(|partition| _ = client.send_produce("t", *partition, Some(&batch)).unwrap());
             for last in &mut last_offsets {
                 let produced = client.receive_produced().unwrap();
@@ -210,7 +220,7 @@ fn busy_partitions_of_one_shard_spread_over_both() {
     broker.restart();
     let mut client = Client::connect(broker.address()).unwrap();
     for (partition, last) in busy.into_iter().zip(last_offsets) {
-        client.assert_stored("t", partition, 0, &batch);
+        client.assert_stored("t", partition, 0, &first);
         client.assert_stored("t", partition, last, &batch);
     }
 }
