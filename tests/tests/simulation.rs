@@ -169,10 +169,10 @@ fn cluster_scenarios_pass() {
     }
 }
 
-/// The scenario has five kinds of disks, of which [`cluster_scenarios_pass`] covers the first.
+/// The scenario has six kinds of disks, of which [`cluster_scenarios_pass`] covers the first.
 #[test]
 fn background_work_does_not_delay_producers() {
-    check_seeds(&["--scenario", "limited-disk"], 3, by_tier(1, 3, 140));
+    check_seeds(&["--scenario", "limited-disk"], 3, by_tier(1, 4, 140));
 }
 
 #[test]

@@ -35,8 +35,6 @@ use crate::{JournalWatermarks, paths};
 pub(crate) const OPERATION_COST: u64 = 32 << 10;
 /// The largest share of a device that copying can require. Commits then run at the rate of writing everything twice.
 pub(crate) const COPY_PERCENT_MAX: u64 = 50;
-/// A class with this many bytes in flight starts no further piece while the device has commits.
-const IN_FLIGHT_BYTES_MAX: u64 = 2 * WRITE_PIECE_BYTES;
 /// A piece takes the device about this long, within the bounds on its size.
 const PIECE_TIME: Micros = Micros::from_millis(2);
 /// Pending work makes up for a delay of up to this long, such as a late timer or CPU steal.
@@ -63,6 +61,15 @@ enum Class {
 
 impl Class {
     const ALL: [Self; 4] = [Self::Read, Self::Checkpoint, Self::Copy, Self::Maintenance];
+
+    /// Returns the bytes in flight at which the class starts no further piece while the device has commits.
+    fn in_flight_bytes_max(self) -> u64 {
+        match self {
+            Self::Read | Self::Checkpoint | Self::Maintenance => 2 * WRITE_PIECE_BYTES,
+            // Beside its reads, it needs as many writes as a saturated journal has, to get half of the device.
+            Self::Copy => 6 * WRITE_PIECE_BYTES,
+        }
+    }
 
     /// Returns the percentage of a device that the class gets even if commits want all of it.
     fn share(self, demand: Demand) -> u64 {
@@ -409,10 +416,13 @@ impl Scheduler {
         let from = pending_since.max(Instant(now.0.saturating_sub(CATCH_UP.0)));
 
         // Unpaced work is split too, because commits may resume at any time.
-        let piece_bytes = if is_paced { local.rates.capacity.bytes() / 1_000_000 * PIECE_TIME.0 } else { u64::MAX };
+        // On a saturated device each piece queues behind the commits, so small ones would not reach a required share.
+        let competes = class == Class::Copy && demand.copy_percent > 0 && local.rates.spare.is_none();
+        let piece_bytes =
+            if is_paced && !competes { local.rates.capacity.bytes() / 1_000_000 * PIECE_TIME.0 } else { u64::MAX };
         let piece_bytes = piece_bytes.clamp(OPERATION_BYTES_MAX, WRITE_PIECE_BYTES);
 
-        while !is_busy || queue.in_flight.bytes() < IN_FLIGHT_BYTES_MAX {
+        while !is_busy || queue.in_flight.bytes() < class.in_flight_bytes_max() {
             let spare_due = |load: Load| {
                 // Where reads have a limit of their own, no commit would reveal that background work takes it from readers.
                 let yields = load.write_operations() == 0 && class != Class::Read && self.reads_in_flight > 0;

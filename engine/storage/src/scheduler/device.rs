@@ -8,7 +8,7 @@ use corelog_base::types::{Instant, Micros};
 
 use super::estimator::{Estimator, Sample};
 use super::load::{Clock, Load, OPERATION_BYTES_MAX};
-use super::{CATCH_UP, Class};
+use super::{CATCH_UP, Class, OPERATION_COST};
 use crate::journal::CommitTimes;
 
 /// The interval between updates of the rates. Linux enforces I/O limits in slices of up to 100 ms, so a device at its limit
@@ -181,6 +181,7 @@ impl Device {
             let sample = Sample {
                 throughput,
                 foreground,
+                commit_bytes_max: self.rates.commits.written_bytes(),
                 is_stalled: stalled >= nearly_all,
                 is_pending: pending >= nearly_all,
                 wants_more,
@@ -213,9 +214,12 @@ impl Device {
         match source {
             Source::Spare => (&mut self.spare_clock, self.rates.spare.unwrap_or_default()),
             Source::Share(class, percent) => {
-                // The share of copying is that of its writes, each of which needs a read.
-                let share = self.rates.capacity.percent(percent);
-                (&mut self.share_clocks[class as usize], if class == Class::Copy { share.with_reads() } else { share })
+                let mut rate = self.rates.capacity;
+                if class == Class::Copy {
+                    // Large commits show few of a device's operations. The share is that of the writes, each of which needs a read.
+                    rate = rate.zip(Load::writes(0, rate.written_bytes() / OPERATION_COST), u64::max).with_reads();
+                }
+                (&mut self.share_clocks[class as usize], rate.percent(percent))
             }
         }
     }

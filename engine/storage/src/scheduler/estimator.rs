@@ -15,7 +15,7 @@ use corelog_base::config::DiskLimits;
 use corelog_base::types::{Instant, Micros};
 
 use super::OPERATION_COST;
-use super::load::Load;
+use super::load::{Load, OPERATION_BYTES_MAX};
 
 /// The capacity of a device that has shown neither more nor a limit.
 const INITIAL: Load = Load::writes(24_000_000, 500);
@@ -34,6 +34,8 @@ const CONSTANT_PERCENT: RangeInclusive<u64> = 93..=107;
 const CONSTANT_SAMPLES_MIN: u64 = 3;
 /// A quantity that is used to this percentage may be the one that limits the device.
 const SUSPECT_PERCENT: u64 = 80;
+/// Background work counts as reading if less than this percentage of its bytes is written.
+const READING_PERCENT: u64 = 10;
 /// Each sample leaves this percentage of the peak of the foreground.
 const DECAY_PERCENT: u64 = 99;
 
@@ -55,6 +57,8 @@ pub(super) struct Sample {
     pub(super) throughput: Load,
     /// The part of it that was not queued.
     pub(super) foreground: Load,
+    /// The bytes per second to which commits were paced, or 0.
+    pub(super) commit_bytes_max: u64,
     /// Commits stalled in nearly every period.
     pub(super) is_stalled: bool,
     /// Background work was pending nearly all of the time.
@@ -98,6 +102,8 @@ pub(super) struct Estimator {
     capacity: Load,
     phase: Phase,
     starved_samples: u64,
+    /// The number of samples since background work last did little but read.
+    writing_samples: u64,
     /// The recent peak of the foreground while commits stall. Background work must not inherit the rate that it displaces.
     stalled_foreground: Load,
     /// The throughput at which the device was last saturated, and the time.
@@ -122,6 +128,7 @@ impl Estimator {
             capacity: initial,
             phase: Phase::Steady,
             starved_samples: 0,
+            writing_samples: 0,
             stalled_foreground: Load::default(),
             saturation: Load::default(),
             saturated_at: Instant::ZERO,
@@ -143,8 +150,13 @@ impl Estimator {
 
     /// Returns the rate for all I/O together.
     fn budget(&self, now: Instant, foreground: Load) -> Load {
-        let mut budget =
-            self.capacity.percent(if self.phase == Phase::Probing { PROBE_PERCENT } else { USABLE_PERCENT });
+        let mut budget = self.capacity.percent(USABLE_PERCENT);
+        if self.phase == Phase::Probing {
+            // A probe for reads that have their own limit never ends. Bursts of writes must not use it.
+            let probe = self.capacity.percent(PROBE_PERCENT);
+            let writes = if self.writing_samples >= STARVED_SAMPLES_MIN { probe } else { budget };
+            budget = Load([writes.written_bytes(), writes.write_operations(), probe.bytes(), probe.operations()]);
+        }
 
         if !self.is_measured(now) {
             let bytes = foreground.percent(WRITE_BACK_PERCENT).written_bytes();
@@ -170,6 +182,10 @@ impl Estimator {
     pub(super) fn handle_sample(&mut self, now: Instant, sample: Sample) {
         let is_starved = sample.is_pending && (sample.wants_more || sample.is_stalled);
         self.starved_samples = if is_starved { self.starved_samples + 1 } else { 0 };
+        let background = sample.throughput.zip(sample.foreground, u64::saturating_sub);
+        let is_reading = background.written_bytes() < background.percent(READING_PERCENT).bytes();
+        self.writing_samples = if is_reading { 0 } else { self.writing_samples + 1 };
+
         let peak = self.stalled_foreground.percent(DECAY_PERCENT).zip(sample.foreground, u64::max);
         self.stalled_foreground = if sample.is_stalled { peak } else { Load::default() };
 
@@ -178,7 +194,11 @@ impl Estimator {
             sample.throughput.percent(SUSPECT_PERCENT).written_bytes() > sample.foreground.written_bytes();
         let has_demand = sample.is_pending && (sample.wants_more || is_writing_back);
         let offered = self.budget(now, self.stalled_foreground);
-        let falls_short = has_demand && sample.throughput.percent_of(offered) < *SAME_PERCENT.start();
+
+        // Commits that reach their paced rate were offered no more. A lower capacity would slow them again, without end.
+        let is_paced =
+            (1..=sample.foreground.percent(*SAME_PERCENT.end()).written_bytes()).contains(&sample.commit_bytes_max);
+        let falls_short = has_demand && !is_paced && sample.throughput.percent_of(offered) < *SAME_PERCENT.start();
         let lacks_operations = self.update_operations_limit(now, sample);
 
         // A device that is beginning to stall has just allowed a burst.
@@ -193,7 +213,11 @@ impl Estimator {
             Phase::Paused { length, had_reads } => {
                 let is_doubted = has_grown || sample.is_stalled || (has_reads(sample.throughput) && !had_reads);
                 let length = if is_doubted { length.min(DOUBTED_PAUSE) } else { length };
-                if now < self.saturated_at + length {
+
+                // No burst lasts for two samples, so these stalls had another cause, such as a lack of CPU time.
+                let lasting = sample.throughput.zip(previous, u64::min);
+                let is_disproved = lasting.written_bytes() > self.capacity.percent(*SAME_PERCENT.end()).written_bytes();
+                if now < self.saturated_at + length && !is_disproved {
                     return;
                 }
             }
@@ -208,12 +232,21 @@ impl Estimator {
 
     /// Returns whether the stalls may come from a limit that commits were not keeping to.
     fn update_operations_limit(&mut self, now: Instant, sample: Sample) -> bool {
-        self.operations_limit.take_if(|limit| limit.released_percent(now) > PROBE_PERCENT);
+        // A limit that the device has exceeded for two samples was none.
+        let rate = sample.throughput.write_operations();
+        let lasting = rate.min(self.previous.write_operations());
+        self.operations_limit
+            .take_if(|limit| limit.released_percent(now).max(lasting * 100 / limit.rate) > PROBE_PERCENT);
+
+        // Large commits also have a constant rate, whether the device's bytes or the CPU limit them.
+        if sample.throughput.written_bytes() > rate * OPERATION_BYTES_MAX / 2 {
+            self.constant_samples = 0;
+            return false;
+        }
 
         // Spaced commits use less than the limit. If stalls could lower it, noise would do so again and again.
         let known = self.operations_limit.map_or(0, |limit| limit.rate);
-        let rate = sample.throughput.write_operations();
-        let highest = self.capacity.write_operations().max(known).max(rate.min(self.previous.write_operations()));
+        let highest = self.capacity.write_operations().max(known).max(lasting);
         let is_constant = CONSTANT_PERCENT.contains(&(rate * 100 / self.previous.write_operations().max(1)));
         if !is_constant || !sample.is_stalled {
             self.constant_samples = 0;
@@ -238,8 +271,11 @@ impl Estimator {
 
         // A real limit repeats itself, and noise does not.
         let is_same = |rate: u64, previous: u64| SAME_PERCENT.contains(&(rate * 100 / previous.max(1)));
-        let is_confirmed = is_same(throughput.written_bytes(), previous.written_bytes())
-            || is_same(throughput.bytes(), previous.bytes());
+        let has_same_writes = is_same(throughput.written_bytes(), previous.written_bytes());
+        let has_same_total = is_same(throughput.bytes(), previous.bytes());
+        let is_confirmed = has_same_writes
+            || has_same_total
+            || (self.is_measured(now) && is_same(throughput.bytes(), self.capacity.bytes()));
 
         // The lower of two such rates includes less of a burst.
         let throughput =
@@ -247,9 +283,14 @@ impl Estimator {
 
         // Only the quantities that were used the most can have caused the stalls.
         let suspect_percent = throughput.percent_of(self.capacity) * SUSPECT_PERCENT / 100;
-        let measured = self.capacity.zip(throughput, |capacity, used| {
+        let mut measured = self.capacity.zip(throughput, |capacity, used| {
             if used * 100 >= capacity * suspect_percent { used } else { capacity.max(used) }
         });
+        if has_same_writes && !has_same_total && is_same(throughput.written_bytes(), measured.written_bytes()) {
+            // The reads made no difference, so they have a limit of their own.
+            let writes = Load::writes(throughput.written_bytes(), measured.write_operations());
+            measured = measured.zip(writes.with_reads(), u64::max);
+        }
         let floor = if is_confirmed { LOWEST } else { self.capacity.percent(USABLE_PERCENT).zip(LOWEST, u64::max) };
         self.capacity = stated_or(self.stated, measured.zip(floor, u64::max));
 

@@ -8,6 +8,7 @@ use alloc::vec;
 use bytes::Bytes;
 use corelog_base::io::{EIO, FileId, IoError, OpenMode};
 use corelog_test_disk::RateLimit;
+use estimator::{Estimator, Sample};
 use model::Workload;
 use smallvec::smallvec;
 
@@ -78,6 +79,42 @@ fn required_copying_leaves_commits_half_in_every_second() {
 
     // A second ends in the middle of a time slice, so it may lack a commit or two.
     assert!(outcome.committed >= 63 && outcome.slowest_second >= 60 && outcome.copied >= 45, "{outcome:?}");
+}
+
+/// Has commits stall at a constant `throughput` during these seconds, while background work is pending.
+fn stall(estimator: &mut Estimator, seconds: core::ops::Range<u64>, throughput: Load, commit_bytes_max: u64) {
+    let sample = Sample {
+        throughput,
+        foreground: throughput,
+        commit_bytes_max,
+        is_stalled: true,
+        is_pending: true,
+        wants_more: true,
+    };
+    for second in seconds {
+        estimator.handle_sample(Instant(second * 1_000_000), sample);
+    }
+}
+
+#[test]
+fn paced_commits_do_not_lower_the_capacity() {
+    for (commit_bytes_max, expected) in [(55 * MIB, 100 * MIB), (0, 55 * MIB)] {
+        let mut estimator = Estimator::new(DiskLimits::default());
+        stall(&mut estimator, 0..20, Load::writes(100 * MIB, 600), 0);
+        stall(&mut estimator, 20..100, Load::writes(55 * MIB, 330), commit_bytes_max);
+        assert_eq!(estimator.capacity().written_bytes(), expected);
+    }
+}
+
+#[test]
+fn lasting_throughput_disproves_a_limit() {
+    let mut estimator = Estimator::new(DiskLimits::default());
+    stall(&mut estimator, 0..12, Load::writes(30 * MIB, 900), 0);
+    assert_eq!(estimator.known_limit(Instant(12_000_000)), Load::writes(30 * MIB, 900));
+
+    // Commits of this size reveal no limit on operations.
+    stall(&mut estimator, 12..18, Load::writes(300 * MIB, 1_800), 0);
+    assert_eq!(estimator.known_limit(Instant(18_000_000)), Load::writes(300 * MIB, 0));
 }
 
 fn commit(scheduler: &mut Scheduler, sequence: u64, from_us: u64, to_us: u64) {

@@ -15,12 +15,13 @@ const JOURNAL_FILE_BYTES: u64 = 8 << 20;
 const MEMORY_BYTES: u64 = 32 << 20;
 
 /// The disks of a node. Consecutive seeds take turns.
-const DEVICES: [&[RateLimit]; 5] = [
+const DEVICES: [&[RateLimit]; 6] = [
     &[RateLimit::SHARED_VOLUME],
     &[RateLimit::CLOUD_VOLUME],
-    &[RateLimit::SHARED_VOLUME, RateLimit::SMALL_VOLUME],
+    &[RateLimit::SMALL_VOLUME],
     &[RateLimit { credit_bytes: 100_000_000, ..RateLimit::BURST_VOLUME }],
     &[RateLimit::NVME],
+    &[RateLimit::SHARED_VOLUME, RateLimit::SMALL_VOLUME],
 ];
 /// Their throughput is divided by this, since every byte costs CPU time.
 const THROUGHPUT_DIVISOR: u64 = 3;
@@ -39,7 +40,9 @@ impl Plan {
     pub(super) fn limited_disk(seed: u64) -> Self {
         let mut config = small_config(JOURNAL_FILE_BYTES, &SETTINGS);
         config.memory = MemoryBudget::from_total(MEMORY_BYTES);
-        let shards = 1 + (seed % 2) as u32;
+
+        // Each disk gets one shard and two in turn.
+        let shards = 1 + ((seed ^ (seed / DEVICES.len() as u64)) % 2) as u32;
 
         let mut disk_rates = DEVICES[seed as usize % DEVICES.len()].to_vec();
         for limit in &mut disk_rates {
