@@ -816,7 +816,7 @@ fn preparation_steps(geometry: &Geometry, slot: u32, file: FileId, is_open: bool
 }
 
 /// Returns the steps that shorten a file to a retired header. The header is durable before the file is short.
-fn retirement_steps(geometry: &Geometry, slot: u32, file: FileId, checkpoint_generation: u32) -> Vec<Step> {
+pub(super) fn retirement_steps(geometry: &Geometry, slot: u32, file: FileId, checkpoint_generation: u32) -> Vec<Step> {
     let Geometry { kind, directory, block, .. } = *geometry;
     let shard = geometry.id.shard.into();
     let mut header = AlignedBuf::with_capacity_and_align(block, block.max(ALIGN));

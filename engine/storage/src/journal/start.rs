@@ -13,7 +13,7 @@ use smallvec::smallvec;
 
 use super::archive::creation_steps;
 use super::archiver::Archiver;
-use super::ring::{FileUse, Ring, Slot};
+use super::ring::{FileUse, Ring, Slot, retirement_steps};
 use super::scan::{OpenError, OpenFile, RecoveredJournal};
 use super::writer::{Journal, StartState};
 use super::{FileSet, JournalKind};
@@ -118,6 +118,33 @@ impl RecoveredJournal {
         let mut steps = creation_steps(id.log_dir);
         self.geometry.archive_steps(&Vec::from_iter(files), ids, &mut steps);
         steps.into_iter().try_for_each(|step| disk.run(step).map(drop))
+    }
+
+    /// Retires the files that a writer could reuse at once, after [`Self::make_durable`]. `checkpoint_generation` is that of the
+    /// recovered checkpoint. A later scan has the same result.
+    pub(crate) fn retire_free_files(&self, disk: &mut dyn Disk, checkpoint_generation: u64) -> Result<(), IoError> {
+        // Any file may hold the evidence of a loss.
+        if !self.corruption.is_empty() {
+            return Ok(());
+        }
+
+        let first_kept = self.first_needed.min(self.anchor_ordinal().unwrap_or(u64::MAX));
+        let mut kept: Vec<u32> = self.uses.range(first_kept..).map(|(_, used)| used.slot).collect();
+        kept.extend(self.valid_files.values().map(|(slot, _)| slot));
+        kept.extend(self.backlog_files.values().chain(self.vacant.keys()));
+
+        let checkpoint_generation = u32::try_from(checkpoint_generation).unwrap_or(u32::MAX);
+        for (slot, open) in (0u32..).zip(&self.files) {
+            if let Some(open) = open
+                && open.len > self.geometry.block as u64
+                && !kept.contains(&slot)
+            {
+                for step in retirement_steps(&self.geometry, slot, open.file, checkpoint_generation) {
+                    disk.run(step)?;
+                }
+            }
+        }
+        Ok(())
     }
 
     /// Closes the archived files that the scan has read, and removes the markers of the slots that have a file again.

@@ -211,14 +211,20 @@ impl Flusher<'_> {
         };
         let log_dirs = LogDirs { usable: dirs.online().filter(is_usable).collect(), ..LogDirs::default() };
 
+        for RecoveredShard { journal, generation, .. } in &shards {
+            journal.make_durable(recovery.disk, recovery.incarnation)?;
+
+            // The operator cannot postpone this change for lack of space, and the old layout may be held for long.
+            if new.offline_dirs != old.offline_dirs {
+                journal.retire_free_files(recovery.disk, *generation).map_err(start_error)?;
+            }
+        }
+
         let mut held = BTreeMap::new();
         let mut lost = Vec::new();
         for topology in layout.topologies() {
             let at = shards.iter().position(|shard| shard.topology == topology);
             let (journal, mut replay) = at.map(|at| shards.swap_remove(at)).map(|it| (it.journal, it.replay)).unzip();
-            if let Some(journal) = &journal {
-                journal.make_durable(recovery.disk, recovery.incarnation)?;
-            }
 
             let mut lists = ListFiles::default();
             for topic in image.topics() {

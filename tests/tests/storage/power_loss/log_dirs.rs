@@ -459,6 +459,22 @@ fn offline_directory_loses_no_backlog() {
     }
 }
 
+#[test]
+fn directory_fails_and_returns_without_space_for_a_journal_file() {
+    let mut script = Script::new(1, usize::MAX);
+    script.model.config.journal.backlog_bytes_max = u64::MAX;
+    script.node = script.model.start(script.node.disk.restart(0), 1);
+    (0..PARTITIONS).cycle().take(100).for_each(|index| script.produce(index));
+
+    for offline in [[1].into_iter().collect(), LogDirSet::default()] {
+        let mut disk = script.node.disk.restart(0);
+        disk.set_capacity(disk.total_bytes() - disk.free_bytes() + script.model.config.journal.file_bytes - 1);
+        script.model.config.log_dirs.offline = offline;
+        script.node = script.model.start(disk, 1);
+        script.model.verify(&mut script.node);
+    }
+}
+
 /// Returns a script with one shard, whose backlog is in the archives of all three directories.
 fn with_inherited_backlog() -> Script {
     let mut script = Script::new(1, usize::MAX);
