@@ -21,10 +21,11 @@ use crate::log::partition_log::PartitionLog;
 use crate::scheduler::COPY_PERCENT_MAX;
 use crate::{LogLimits, PartitionId};
 
-/// The backlog's files may exceed its live bytes by a quarter, up to half of the free space, and by this many files.
+/// The backlog's files may exceed its live bytes by a quarter and by this many files.
 const DEAD_FILES_MAX: u64 = 4;
-/// Each further dead file adds this share of the device. Retention leaves some all the time, and bursts at the full rate would stall commits.
-const COPY_PERCENT_PER_DEAD_FILE: u64 = 5;
+/// The share of copying rises to its maximum over this many further dead files. Retention leaves some all the time, and bursts at
+/// the full rate would stall commits.
+const RAMP_FILES: u64 = 10;
 
 /// Sums over the backlogs of a shard's logs, and their order by age.
 #[derive(Debug, Default)]
@@ -57,11 +58,9 @@ impl BacklogAccounts {
         self.order.oldest()
     }
 
-    /// Iterates over the logs with a backlog, oldest first. With `only_oldest`, over those that need the oldest file.
-    pub(crate) fn oldest_logs(&self, only_oldest: bool) -> impl Iterator<Item = PartitionId> {
-        let mut logs = self.order.logs().peekable();
-        let oldest = logs.peek().map(|(age, _)| *age);
-        logs.take_while(move |(age, _)| !only_oldest || Some(*age) == oldest).map(|(_, id)| PartitionId(id))
+    /// Iterates over the logs with a backlog, oldest first.
+    pub(crate) fn oldest_logs(&self) -> impl Iterator<Item = PartitionId> {
+        self.order.logs().map(|(_, id)| PartitionId(id))
     }
 
     /// Returns whether an offline replica keeps the oldest files, so that copying would take space and free none.
@@ -134,13 +133,17 @@ impl BacklogLimits {
         let is_short_of_space = disk.available < accounts.copy_space(journal) || !journal.can_grow();
         let may_grow = is_within_limits && !is_short_of_space;
 
-        let files_allowed = (accounts.bytes + (accounts.bytes / 4).min(disk.available / 2))
-            / journal.geometry().file_len
-            + DEAD_FILES_MAX;
+        // Copying must have its full share well before the space runs short, because appends then wait for whole files.
+        let file_len = journal.geometry().file_len;
+        let headroom = disk.available.saturating_sub(accounts.copy_space(journal));
+        let dead_max = (accounts.bytes / 4 + DEAD_FILES_MAX * file_len).min(headroom / 2);
+        let excess = (files * file_len).saturating_sub(accounts.bytes + dead_max);
+        let ramp = headroom.clamp(file_len, RAMP_FILES * file_len);
+
         let copy_percent = if is_within_limits && accounts.is_held(journal) {
             0
         } else if may_grow || accounts.is_empty() {
-            (files.saturating_sub(files_allowed) * COPY_PERCENT_PER_DEAD_FILE).min(COPY_PERCENT_MAX)
+            (excess.min(ramp) * COPY_PERCENT_MAX).div_ceil(ramp)
         } else {
             COPY_PERCENT_MAX
         };

@@ -294,6 +294,7 @@ impl WriteBack {
                 uses_spare: self.backlog_limits.policy == WriteBackPolicy::Spare
                     && !cx.tails.backlog().is_held(cx.journal),
                 round_bytes: self.pass_bytes,
+                has_space: cx.disk.available >= self.pass_bytes && !self.writer.backlog.is_out_of_space,
                 syncfs_partitions_min: self.syncfs_partitions_min,
             };
             self.is_copier_active = self.copier.poll(now, conditions, &mut self.writer, cx);

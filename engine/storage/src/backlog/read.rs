@@ -56,17 +56,17 @@ impl RangeRequest {
         Self { spans: [span].into(), range: 0..0, spans_max: 1, listed_end: 0 }
     }
 
-    /// Requests the next write to a log's segment: its first span, and further ones up to `bytes_max`. If that span is merged,
-    /// this is [`Self::for_files`].
-    pub(crate) fn for_copy(backlog: &Backlog, bytes_max: u64) -> Self {
-        let first = backlog.spans()[0];
+    /// Requests the next write to a log's segment: the span with index `at`, and further ones up to `bytes_max`. If that
+    /// span is merged, this is [`Self::for_files`].
+    pub(crate) fn for_copy(backlog: &Backlog, at: usize, bytes_max: u64) -> Self {
+        let first = backlog.spans()[at];
         if first.is_merged() {
             return Self::for_files(first);
         }
 
         let mut spans = Vec::from([first]);
         let mut range = first.unwritten();
-        for span in backlog.spans().iter().take(span_tree::UNMERGED).skip(1) {
+        for span in backlog.spans().range(at..).take(span_tree::UNMERGED).skip(1) {
             if span.segment != first.segment || span.is_merged() || span.unwritten().end > range.start + bytes_max {
                 break;
             }

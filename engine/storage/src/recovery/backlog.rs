@@ -166,7 +166,7 @@ fn read_first_span(recovery: &mut Recovery<'_>, log: &PartitionLog, geometry: &G
     let mut attempts = 0;
     loop {
         attempts += 1;
-        let mut round = Round::new([RangeRequest::for_copy(&log.backlog, 0)].into(), Mode::Copy, geometry.block);
+        let mut round = Round::new([RangeRequest::for_copy(&log.backlog, 0, 0)].into(), Mode::Copy, geometry.block);
         if attempts == READ_ATTEMPTS {
             round.rebuild_lists(0, (log.topic_id().0, log.index()), geometry);
         }

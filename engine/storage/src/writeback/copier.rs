@@ -1,7 +1,7 @@
 //! Takes the backlog from the tail cache or reads it from the journal, for the [writer](super::writer).
 //!
-//! A round reads the first spans of many logs together, because those are adjacent in the journal. Optional work pauses
-//! whenever the device has no time for it.
+//! A round reads the spans of one pass together, because their batches are adjacent. The next round is read
+//! while it is written. Optional work pauses whenever the device has no time for it.
 //!
 //! Invariant: bytes that fail verification are copied only after several attempts. The segment is then corrupt in the same
 //! batches as the journal was, and is repaired like any other. The last attempt rebuilds unreadable extent lists.
@@ -28,6 +28,8 @@ const ROUND_LIST_BYTES_MAX: u32 = 1 << 20;
 /// Limits on the writes in flight. A single write may be larger.
 const WRITES_MAX: usize = 8;
 const WRITING_BYTES_MAX: u64 = 2 << 20;
+/// Required copying has this much more in flight for each percent of its share, since it queues behind the commits.
+const WRITING_BYTES_PER_PERCENT: u64 = 256 << 10;
 /// A write takes further spans of its segment up to this size.
 const WRITE_BYTES_MAX: u64 = 4 << 20;
 /// Rounds in which a log's spans must fail verification before they are copied as they are.
@@ -43,7 +45,16 @@ pub(super) struct CopyConditions {
     pub(super) uses_spare: bool,
     /// The input of one pass. A smaller round would read the same part of the journal as the next one.
     pub(super) round_bytes: u64,
+    /// Whether the disk has space for more spans than those that free the oldest journal file.
+    pub(super) has_space: bool,
     pub(super) syncfs_partitions_min: usize,
+}
+
+/// The first span of a log that no round has read, and its index in the backlog.
+struct Unread<'a> {
+    id: PartitionId,
+    at: usize,
+    span: &'a Span,
 }
 
 /// The copier of one shard.
@@ -55,7 +66,11 @@ pub(super) struct Copier {
     is_awaited_first: bool,
     /// The round, and the log and first span of each of its requests.
     reading: Option<(RunningRound, Vec<(PartitionId, Span)>)>,
+    /// The spans that wait for their write, in the order of each log, and their size.
     ready: VecDeque<(PartitionId, SpanData)>,
+    ready_bytes: u64,
+    /// The last round found nothing to read, so the next one waits until all writes have ended.
+    has_caught_up: bool,
     /// The number of consecutive rounds in which a log's spans have failed verification.
     failures: BTreeMap<PartitionId, u8>,
     /// The time of the next poll that no completion would cause.
@@ -105,13 +120,15 @@ impl Copier {
             let was_reading = self.reading.take_if(|(round, _)| round.is_idle()).is_some();
             if was_reading || !self.ready.is_empty() {
                 self.ready.clear();
+                self.ready_bytes = 0;
                 self.check_at = Some(now);
             }
         } else if writer.backlog.retry_at.is_none() && self.may_work(now, conditions, writer, cx) {
-            if self.is_idle(writer) {
+            if self.is_idle(writer) || self.may_read_ahead(conditions, cx) {
                 self.begin_round(conditions, writer, cx);
             }
-            self.advance(now, writer, cx);
+            self.poll_round(now, writer, cx);
+            self.begin_writes(now, conditions.status, writer, cx);
         }
 
         if self.is_idle(writer) {
@@ -142,7 +159,18 @@ impl Copier {
         has_spare
     }
 
-    fn advance(&mut self, now: Instant, writer: &mut SegmentWriter, cx: &mut WriteBackContext<'_>) {
+    /// Returns whether a round may begin while earlier ones are being written.
+    fn may_read_ahead(&self, conditions: CopyConditions, cx: &WriteBackContext<'_>) -> bool {
+        let is_wanted = (conditions.uses_spare || conditions.status.must_shrink()) && !self.has_caught_up;
+        let ready_max =
+            (cx.tails.limit() as u64 / 2).saturating_sub(conditions.round_bytes).min(conditions.round_bytes);
+        let has_memory = self.reading.is_none() && self.ready_bytes <= ready_max;
+
+        // A further round would delay the log that a task waits for.
+        is_wanted && has_memory && conditions.has_space && !self.is_awaited()
+    }
+
+    fn poll_round(&mut self, now: Instant, writer: &mut SegmentWriter, cx: &mut WriteBackContext<'_>) {
         if let Some((round, logs)) = self.reading.take_if(|(round, _)| round.poll(cx.journal, &mut cx.io)) {
             for ((id, first), data) in logs.into_iter().zip(round.finish()) {
                 if !self.handle_data(id, first, data.expect("a copy reads every range"), cx) {
@@ -151,26 +179,75 @@ impl Copier {
             }
             self.check_at = Some(now);
         }
+    }
 
-        // A locked log is tried again when the operation of its writer completes.
-        for _ in 0..self.ready.len() {
-            if writer.backlog.running >= WRITES_MAX || writer.backlog.running_bytes >= WRITING_BYTES_MAX {
-                break;
+    fn push_ready(&mut self, id: PartitionId, data: SpanData) {
+        self.ready_bytes += data.bytes();
+        self.ready.push_back((id, data));
+    }
+
+    fn begin_writes(
+        &mut self,
+        now: Instant,
+        status: BacklogStatus,
+        writer: &mut SegmentWriter,
+        cx: &mut WriteBackContext<'_>,
+    ) {
+        let bytes_max = WRITING_BYTES_MAX + status.copy_percent * WRITING_BYTES_PER_PERCENT;
+        let mut index = 0;
+        while writer.backlog.running < WRITES_MAX
+            && writer.backlog.running_bytes < bytes_max
+            && index < self.ready.len()
+        {
+            // A locked log is tried again when the operation of its writer completes.
+            let log = cx.partitions.get(self.ready[index].0).filter(|log| !log.backlog.is_empty());
+            if log.is_some_and(|log| !is_writable(log, cx.removals)) {
+                index += 1;
+                continue;
             }
 
-            // Retention or a truncation may have removed the spans.
-            let (id, data) = self.ready.pop_front().expect("the logs were counted");
-            match cx.partitions.get(id).filter(|log| log.backlog.position(&data.spans) == Some(0)) {
-                Some(log) if is_writable(log, cx.removals) => writer.begin_copy(id, data, cx),
-                Some(_) => self.ready.push_back((id, data)),
-                None => self.check_at = Some(now),
+            // Retention or a truncation may have removed the spans, or the write of their predecessors may have failed.
+            let (id, data) = self.ready.remove(index).expect("the index is in range");
+            self.ready_bytes -= data.bytes();
+            if log.is_some_and(|log| log.backlog.position(&data.spans) == Some(0)) {
+                writer.begin_copy(id, data, cx);
+            } else {
+                self.check_at = Some(now);
             }
         }
     }
 
-    /// Returns the logs of the next round, most urgent first.
-    fn candidates(&mut self, status: BacklogStatus, cx: &WriteBackContext<'_>) -> Vec<PartitionId> {
-        let backlog = cx.tails.backlog();
+    /// Returns the first unread span of each log in the journal that is copied next.
+    fn unread<'a>(&self, writer: &SegmentWriter, cx: &'a WriteBackContext<'_>) -> Vec<Unread<'a>> {
+        let mut read_counts = BTreeMap::new();
+        for (id, spans) in writer.copies().chain(self.ready.iter().map(|(id, data)| (*id, &data.spans))) {
+            let count = read_counts.entry(id).or_insert(0);
+            if cx.partitions.get(id).is_some_and(|log| log.backlog.position(spans) == Some(*count)) {
+                *count += spans.len();
+            }
+        }
+
+        let mut unread = Vec::new();
+        let mut journal = None;
+        for id in cx.tails.backlog().oldest_logs().take(read_counts.len() + ROUND_LOGS_MAX) {
+            let spans = cx.partitions[id].backlog.spans();
+            let journal = *journal.get_or_insert(spans[0].journal);
+            let at = read_counts.get(&id).copied().unwrap_or(0);
+            if let Some(span) = spans.get(at).filter(|span| span.journal == journal) {
+                unread.push(Unread { id, at, span });
+            }
+        }
+        unread
+    }
+
+    /// Returns the logs of the next round, most urgent first, each with the index of its first unread span.
+    fn candidates(
+        &mut self,
+        conditions: CopyConditions,
+        writer: &SegmentWriter,
+        cx: &WriteBackContext<'_>,
+    ) -> Vec<(PartitionId, usize)> {
+        let status = conditions.status;
         let must_shrink = status.must_shrink() && !cx.slots.is_stopping;
 
         // Copying one log frees no journal file, so on a nearly full disk every log waits for its turn.
@@ -178,51 +255,63 @@ impl Copier {
 
         let mut candidates = Vec::new();
         if must_shrink || !serves_awaited {
-            // Records in later files may still be deleted before they must be copied.
-            candidates.extend(backlog.oldest_logs(must_shrink).take(ROUND_LOGS_MAX));
+            candidates = oldest_pass(self.unread(writer, cx), conditions, cx.journal.geometry().file_len);
         }
         if serves_awaited {
             // The awaited logs and the oldest ones take turns in going first.
             self.is_awaited_first = !self.is_awaited_first;
             let at = if self.is_awaited_first { 0 } else { candidates.len() };
-            candidates.splice(at..at, self.awaited.keys().copied().take(ROUND_LOGS_MAX));
+            candidates.splice(at..at, self.awaited.keys().map(|id| (*id, 0)).take(ROUND_LOGS_MAX));
         }
 
         let mut seen = BTreeSet::new();
-        candidates.retain(|id| seen.insert(*id));
+        candidates.retain(|(id, _)| seen.insert(*id));
         candidates
     }
 
     fn begin_round(&mut self, conditions: CopyConditions, writer: &mut SegmentWriter, cx: &mut WriteBackContext<'_>) {
-        let mut candidates = self.candidates(conditions.status, cx);
+        let mut candidates = self.candidates(conditions, writer, cx);
+        self.has_caught_up = candidates.is_empty();
+        if self.has_caught_up {
+            return;
+        }
 
         // Merged spans get a round of their own, so that their logs still read their batches together with the others.
-        let is_merged = |id: &PartitionId| cx.partitions[*id].backlog.spans()[0].is_merged();
+        let is_merged = |&(id, at): &(PartitionId, usize)| cx.partitions[id].backlog.spans()[at].is_merged();
         if candidates.iter().any(is_merged) {
             candidates.retain(is_merged);
         }
 
+        // Logs that are copied for their age share the round with all others, or they would get ahead of them.
+        let sharers = if self.is_awaited() {
+            candidates.len()
+        } else {
+            cx.tails.backlog().oldest_logs().take(ROUND_LOGS_MAX).count()
+        };
+
         // Further spans would take space without freeing the oldest file any sooner.
-        let share =
-            if conditions.status.is_short_of_space { 0 } else { conditions.round_bytes / candidates.len() as u64 };
+        let share = if conditions.status.is_short_of_space { 0 } else { conditions.round_bytes / sharers as u64 };
+
+        // A pass also takes the input that arrives while it runs.
+        let bytes_max = conditions.round_bytes / 2 * 3;
 
         let mut bytes = 0;
-        let mut read_bytes = 0;
+        let mut read_bytes = self.ready_bytes;
         let mut list_bytes = 0;
         let mut logs = Vec::new();
         let mut requests = Vec::new();
-        for id in candidates {
-            let request = RangeRequest::for_copy(&cx.partitions[id].backlog, share.min(WRITE_BYTES_MAX));
+        for (id, at) in candidates {
+            let request = RangeRequest::for_copy(&cx.partitions[id].backlog, at, share.min(WRITE_BYTES_MAX));
             bytes += request.range.end - request.range.start;
             if let Some(data) = SpanData::from_tail(&cx.partitions[id], &request.spans) {
-                self.ready.push_back((id, data));
+                self.push_ready(id, data);
             } else {
                 read_bytes += request.range.end - request.range.start;
                 list_bytes += request.spans.iter().map(Span::entry_len).sum::<u32>();
                 logs.push((id, request.spans[0]));
                 requests.push(request);
             }
-            if bytes >= conditions.round_bytes || list_bytes >= ROUND_LIST_BYTES_MAX {
+            if bytes >= bytes_max || list_bytes >= ROUND_LIST_BYTES_MAX {
                 break;
             }
         }
@@ -244,9 +333,8 @@ impl Copier {
         let failures = self.failures.remove(&id).unwrap_or(0);
 
         // If the spans are gone, their journal file may have been reused.
-        let Some(log) = cx.partitions.get_mut(id).filter(|log| log.backlog.position(&[first]) == Some(0)) else {
-            return true;
-        };
+        let Some(log) = cx.partitions.get_mut(id) else { return true };
+        let Some(at) = log.backlog.position(&[first]) else { return true };
 
         if let Some(error) = data.error {
             cx.io.log(LogLevel::Error, format!("{error}; retrying"));
@@ -258,7 +346,7 @@ impl Copier {
             return false;
         }
         if first.is_merged() {
-            cx.tails.update(log, |log, _| log.backlog.replace(0..1, &data.spans));
+            cx.tails.update(log, |log, _| log.backlog.replace(at..at + 1, &data.spans));
             return true;
         }
 
@@ -273,7 +361,7 @@ impl Copier {
             let message = format!("the journal's copy of the indexes or the producer snapshot of {path} is corrupt");
             cx.io.log(LogLevel::Warn, message + "; no records are affected");
         }
-        self.ready.push_back((id, data.into()));
+        self.push_ready(id, data.into());
         true
     }
 
@@ -282,4 +370,20 @@ impl Copier {
         let (round, _) = self.reading.as_mut().expect("a round is reading");
         round.handle_completion(op, result);
     }
+}
+
+/// Selects the spans that need the oldest journal file, and the others of their pass.
+///
+/// Logs that are ahead wait for the rest, so the journal is read once. Their records may also be deleted meanwhile.
+fn oldest_pass(mut unread: Vec<Unread<'_>>, conditions: CopyConditions, file_len: u64) -> Vec<(PartitionId, usize)> {
+    let list_position =
+        |span: &Span| u128::from(span.list.ordinal) * u128::from(file_len) + u128::from(span.list.position);
+    unread.sort_unstable_by_key(|it| (it.span.first_ordinal, list_position(it.span)));
+    let Some(oldest) = unread.first().map(|it| it.span) else { return Vec::new() };
+
+    // The lists of a pass are close together. Only its node shows the pass with which a merged span begins.
+    let pass_end = list_position(oldest) + u128::from(conditions.round_bytes / 4 * 3);
+    let is_in_pass = |span: &Span| span.is_merged() || list_position(span) < pass_end;
+    unread.retain(|it| it.span.first_ordinal == oldest.first_ordinal || (conditions.has_space && is_in_pass(it.span)));
+    unread.iter().take(ROUND_LOGS_MAX).map(|it| (it.id, it.at)).collect()
 }

@@ -131,6 +131,11 @@ pub(crate) struct SpanData {
 }
 
 impl SpanData {
+    /// Returns the bytes that go to the `.log` file.
+    pub(super) fn bytes(&self) -> u64 {
+        self.spans.iter().map(Span::bytes).sum()
+    }
+
     /// Takes the contents of `spans` from the log's tail, if that has all of them.
     pub(super) fn from_tail(log: &PartitionLog, spans: &[Span]) -> Option<Self> {
         let first = spans[0];

@@ -203,6 +203,16 @@ impl SegmentWriter {
         self.running.contains_key(&op) || self.syncing.as_ref().is_some_and(|(syncing, _)| *syncing == op)
     }
 
+    /// Iterates over the spans of the copies that are not yet durable.
+    pub(super) fn copies(&self) -> impl Iterator<Item = (PartitionId, &Vec<Span>)> {
+        let running = self.running.values().map(|running| &running.write);
+        let syncing = self.syncing.iter().flat_map(|(_, writes)| writes);
+        running.chain(&self.unsynced.writes).chain(syncing).filter_map(|write| {
+            let Change::Copy(spans) = &write.change else { return None };
+            Some((write.lock.partition(), spans))
+        })
+    }
+
     /// Returns whether the limits allow another write from the tail cache.
     pub(super) fn has_capacity(&self, cx: &WriteBackContext<'_>) -> bool {
         cx.slots.has_capacity() && self.list_bytes < LIST_BYTES_MAX
