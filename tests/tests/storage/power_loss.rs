@@ -9,6 +9,7 @@ mod backlog;
 mod backpressure;
 mod cold_reads;
 mod compaction;
+mod copy_rates;
 mod faults;
 mod groups;
 mod indexes;
