@@ -10,6 +10,7 @@ const LOG: &str = "engine/storage/src/log/partition_log.rs";
 const READ: &str = "engine/storage/src/backlog/read.rs";
 const RING: &str = "engine/storage/src/journal/ring.rs";
 const SPANS: &str = "engine/storage/src/log/backlog.rs";
+const TREE: &str = "engine/storage/src/log/span_tree.rs";
 
 pub(super) const MUTANTS: &[Mutant] = &[
     Mutant {
@@ -182,4 +183,28 @@ pub(super) const MUTANTS: &[Mutant] = &[
         original: "self.bytes -= log.backlog.bytes();",
         mutated: "if !MUTANT { self.bytes -= log.backlog.bytes(); }",
     },
+    Mutant {
+        name: "parent-keeps-only-its-node",
+        breaks: "a merged span does not keep the journal files of its children",
+        file: TREE,
+        original: "files_checksum: 0, ..children[0]",
+        mutated: "files_checksum: 0, first_ordinal: if MUTANT { list.ordinal } else { children[0].first_ordinal }, \
+                  ..children[0]",
+    },
+    Mutant {
+        name: "node-omits-first-child",
+        breaks: "the batches of the first of several merged spans cannot be found",
+        file: TREE,
+        original: "&children.to_vec()",
+        mutated: "&children[usize::from(MUTANT)..].to_vec()",
+    },
 ];
+
+/// Erasure starts a minute after a deletion, so these need long plans.
+pub(super) const ERASURE_MUTANTS: &[Mutant] = &[Mutant {
+    name: "erasure-takes-used-file",
+    breaks: "erasure empties a journal file that has live records",
+    file: RING,
+    original: "|| self.in_use.iter().any(|used| used.slot == slot)",
+    mutated: "|| (!MUTANT && self.in_use.iter().any(|used| used.slot == slot))",
+}];
