@@ -15,6 +15,7 @@ use corelog_base::io::{Disk, EIO, ENOSPC};
 use corelog_base::types::{Instant, Now};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::{MetadataRecord, PartitionAssignment};
+use corelog_storage::checkpoint::{self, Checkpoint};
 use corelog_storage::paths;
 use corelog_tests::harness::{by_tier, env_number};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
@@ -97,6 +98,20 @@ fn partition_dirs(disk: &mut FaultDisk, offline: LogDirSet) -> Vec<String> {
         .map(|entry| entry.name)
         .filter(|name| !name.starts_with('.'))
         .collect()
+}
+
+/// Returns the log directories of a partition's spans in its newest checkpoint, which also lists those that were copied since.
+fn checkpointed_backlog_dirs(disk: &FaultDisk, topic_id: TopicId, index: i32) -> Vec<u8> {
+    let mut by_age = BTreeMap::new();
+    for path in disk.paths().iter().filter(|path| path.contains("/checkpoint-")) {
+        let Ok(Some(slot)) = checkpoint::KIND.decode(&disk.bytes(path).unwrap().into()) else { continue };
+        for partition in Checkpoint::from_slot(&slot).unwrap().partitions {
+            if partition.topic_id == topic_id.0 && partition.index == index {
+                by_age.insert((slot.incarnation, slot.generation), partition.backlog);
+            }
+        }
+    }
+    by_age.values().last().into_iter().flatten().map(|span| span.journal.log_dir).collect()
 }
 
 impl Model {
@@ -291,6 +306,9 @@ impl Script {
 
     /// Crashes, and restarts with these directories offline. Some recoveries are interrupted first.
     fn restart(&mut self, offline_dirs: LogDirSet) {
+        let seed = self.random.next_u64();
+        let mut disk = if self.random.chance(70) { self.node.disk.restart(seed) } else { self.node.disk.kill(seed) };
+
         // A replica may need its directory, the target of its move, and the directory of its shard's journal.
         let in_use: Vec<u8> = self.model.config.log_dirs.offline.complement(3).collect();
         for index in (0..PARTITIONS).filter(|index| !self.needs.contains_key(index)).collect::<Vec<_>>() {
@@ -300,11 +318,10 @@ impl Script {
             let logs = self.node.logs_of(self.model.topic_id, index);
             let spans = logs.partition(logs.find(self.model.topic_id, index).unwrap()).backlog().spans();
             dirs.extend(spans.iter().map(|span| span.journal.log_dir));
+            dirs.extend(checkpointed_backlog_dirs(&disk, self.model.topic_id, index));
             self.needs.insert(index, dirs);
         }
 
-        let seed = self.random.next_u64();
-        let mut disk = if self.random.chance(70) { self.node.disk.restart(seed) } else { self.node.disk.kill(seed) };
         let offline_files = |disk: &FaultDisk| Vec::from_iter(offline_dirs.iter().map(|number| contents(disk, number)));
         let mut before = offline_files(&disk);
         let shards = 1 + self.random.below(3) as u32;
