@@ -10,6 +10,7 @@ mod log_dirs;
 mod membership;
 mod metadata_repair;
 mod replacement;
+mod spare_copies;
 
 use std::fs::{File, TryLockError};
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs};
@@ -433,6 +434,11 @@ fn open_data_directory(
     log_dirs::restrict_metadata(config);
     cluster_id::store(config, &report.cluster_id)?;
     replacement::record_mount_points(config, report.offline_log_dirs);
+    for (dir, number) in config.log_dirs.paths().zip(0..=u8::MAX) {
+        if !report.offline_log_dirs.contains(number) {
+            spare_copies::save(Path::new(dir));
+        }
+    }
     if let Some(peers) = &ports.peers {
         let (cluster_id, directory_id) = membership::directory_ids(directory)?.expect("recovery wrote the superblock");
         peers.set_identity(cluster_id, directory_id);

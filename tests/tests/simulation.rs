@@ -179,6 +179,7 @@ fn background_work_does_not_delay_producers() {
 #[ignore = "full tier"]
 fn every_record_with_an_intact_copy_is_delivered() {
     check_seeds(&["--scenario", "all-replicas-corrupt"], 3, by_tier(4, 4, 200));
+    check_seeds(&["--scenario", "corrupt-journals"], 3, by_tier(4, 4, 40));
 }
 
 /// The scenario has eight cases.

@@ -219,6 +219,7 @@ pub fn scan(files: &mut Files<'_>, source: &Source, target: &str, now_ms: i64) -
         high_watermark_hint: source.high_watermark.clamp(log_start, log_end),
         transactions: TransactionsCheckpoint { end: log_end, unstable_markers: Vec::new(), indexes },
         backlog: Vec::new(),
+        rebuild_from: None,
     };
 
     // Recovery would refuse an inconsistent state, and then too late.

@@ -1,12 +1,11 @@
 //! Stores a chosen cluster id in the data directory, so that only the first start needs the setting.
 
-use std::fs::File;
-use std::io::{self, Write};
+use std::io;
 use std::path::Path;
 
 use corelog_base::config::{BrokerConfig, CLUSTER_ID_KEY};
 
-use super::BrokerError;
+use super::{BrokerError, spare_copies};
 
 /// The file with the id as text. The superblock has a digest of it, against which recovery checks it.
 const FILE: &str = "cluster.id";
@@ -42,13 +41,5 @@ pub(super) fn store(config: &BrokerConfig, actual: &str) -> Result<(), BrokerErr
         return Ok(());
     }
 
-    let write = || {
-        let temporary = path.with_extension("tmp");
-        let mut file = File::create(&temporary)?;
-        writeln!(file, "{chosen}")?;
-        file.sync_all()?;
-        std::fs::rename(temporary, &path)?;
-        File::open(directory)?.sync_all()
-    };
-    write().map_err(|error| BrokerError::Directory(path.clone(), error))
+    spare_copies::write(directory, FILE, &format!("{chosen}\n")).map_err(|error| BrokerError::Directory(path, error))
 }

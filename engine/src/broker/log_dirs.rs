@@ -28,7 +28,10 @@ pub(super) fn open(config: &mut BrokerConfig) -> Result<Vec<File>, BrokerError> 
             Err(error) => Err(BrokerError::Directory(dir.to_owned(), error)),
         };
         match lock_directory(dir).and_then(probed) {
-            Ok(lock) => locks.push(lock),
+            Ok(lock) => {
+                super::spare_copies::restore(dir);
+                locks.push(lock);
+            }
             Err(BrokerError::Directory(path, error)) if is_failure(&error) => failed.push((path, error)),
             Err(error) => return Err(error),
         }

@@ -1,7 +1,7 @@
 //! The steps of a node's startup that precede recovery: preparing its listeners and finding the cluster.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind};
 use std::path::Path;
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use corelog_metadata::limits::QUORUM_MEMBERS_MAX;
 use corelog_shard::shard::{StartError, StartErrorKind};
 use corelog_storage::superblock::Superblock;
 
-use super::{BrokerError, random_uuid};
+use super::{BrokerError, random_uuid, spare_copies};
 use crate::net::listener::Listener;
 use crate::peer::{Discovered, FoundingId, PeerSecurity, PeerTransport};
 use crate::runtime::disk::DirectDisk;
@@ -140,7 +140,7 @@ fn read_founding(directory: &Path) -> io::Result<FoundingId> {
 }
 
 pub(super) fn write_founding(directory: &Path, founding: FoundingId) -> io::Result<()> {
-    write_atomically(directory, FOUNDING_FILE, &format!("{:032x}\n", founding.0))
+    spare_copies::write(directory, FOUNDING_FILE, &format!("{:032x}\n", founding.0))
 }
 
 /// Returns the initial voters, if this node was one of several.
@@ -162,7 +162,7 @@ pub(super) fn read_initial_voters(directory: &Path) -> io::Result<Vec<BrokerId>>
 fn write_initial_voters(directory: &Path, voters: &[BrokerId]) -> io::Result<()> {
     if !voters.is_empty() {
         let lines: Vec<String> = voters.iter().map(|id| format!("{id}\n")).collect();
-        return write_atomically(directory, VOTERS_FILE, &lines.concat());
+        return spare_copies::write(directory, VOTERS_FILE, &lines.concat());
     }
 
     match fs::remove_file(directory.join(VOTERS_FILE)) {
@@ -170,15 +170,6 @@ fn write_initial_voters(directory: &Path, voters: &[BrokerId]) -> io::Result<()>
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
-}
-
-fn write_atomically(directory: &Path, name: &str, content: &str) -> io::Result<()> {
-    let temporary = directory.join(format!("{name}.tmp"));
-    let mut file = File::create(&temporary)?;
-    file.write_all(content.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, directory.join(name))?;
-    File::open(directory)?.sync_all()
 }
 
 /// Reads the ids in the superblock. Returns `None` for a new data directory.

@@ -96,6 +96,8 @@ pub struct PartitionCheckpoint {
     pub transactions: TransactionsCheckpoint,
     /// The flushed bytes that are only in the journal.
     pub backlog: Vec<Span>,
+    /// See [`PartitionLog::needs_rebuild`].
+    pub rebuild_from: Option<Offset>,
 }
 
 /// The transaction state of a partition at its flushed offset, apart from its producers.
@@ -206,6 +208,7 @@ impl PartitionCheckpoint {
                 indexes: segments.iter().filter(|s| s.aborted.count > 0).map(|s| (s.base_offset, s.aborted)).collect(),
             },
             backlog: partition.backlog.spans().iter().copied().collect(),
+            rebuild_from: partition.rebuild_from,
         }
     }
 
@@ -352,6 +355,7 @@ impl PartitionCheckpoint {
         partition.log_start = self.log_start;
         partition.has_dir = self.has_dir;
         partition.assigned_at = self.assigned_at;
+        partition.rebuild_from = self.rebuild_from;
         partition.high_watermark_hint = self.high_watermark_hint;
         partition.flushed = flushed;
         partition.log_end = flushed.offset;
@@ -611,6 +615,7 @@ mod tests {
                 indexes: vec![(Offset(100), AbortedSummary { count: 1, crc: 5, first_offset: Offset(95) })],
             },
             backlog: Vec::new(),
+            rebuild_from: None,
         };
         Checkpoint { metadata_offset: 12, journal_end: (1, 0), partitions: vec![partition], ..Checkpoint::default() }
     }

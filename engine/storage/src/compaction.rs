@@ -266,7 +266,10 @@ impl Compactor {
         let available = if cx.write_back.is_out_of_space() { 0 } else { cx.disk.available };
         let (page, next) = cx.partitions.page_mut(scan.next, PARTITIONS_PER_POLL);
         for partition in page {
-            if !partition.config.cleanup_policy.compact || partition.config.is_migrating {
+            if !partition.config.cleanup_policy.compact
+                || partition.config.is_migrating
+                || partition.compaction.is_paused
+            {
                 continue;
             }
             if partition.compaction.is_uncleanable {

@@ -153,6 +153,7 @@ impl<'a> Recovery<'a> {
     fn read_repair_marker(&mut self) -> Result<(), StartError> {
         if self.repair.is_cluster && repair_marker::exists(self.disk).map_err(start_error)? {
             // The process that created it may have died before syncing it.
+            self.repair.has_lost_files = true;
             self.record_loss(None)?;
         }
         Ok(())
@@ -164,11 +165,18 @@ impl<'a> Recovery<'a> {
     /// The operator does not accept data loss, or the loss cannot be recorded.
     pub fn accept_loss(&mut self, message: String) -> Result<(), StartError> {
         self.require_consent(message)?;
+        self.repair.has_lost_files = true;
         self.record_loss(None)
     }
 
     /// Like [`Self::accept_loss`], but needs no consent if every partition in `scope` has other replicas.
     fn accept_replica_loss(&mut self, scope: Scope<'_>, message: String) -> Result<(), StartError> {
+        self.repair.has_lost_files = true;
+        self.accept_commit_loss(scope, message)
+    }
+
+    /// Like [`Self::accept_replica_loss`], for commits after which the journal continues.
+    fn accept_commit_loss(&mut self, scope: Scope<'_>, message: String) -> Result<(), StartError> {
         if self.repair.is_replicated(scope) {
             self.report.warn(format!("{message}; repairing from other replicas"));
         } else {

@@ -881,6 +881,20 @@ impl LogStore {
         self.begin_change(id, Change::Truncate(offset), actions)
     }
 
+    /// Starts deriving the producer state again, for a log that [needs it](PartitionLog::needs_rebuild). Completes like
+    /// [`Self::truncate`].
+    ///
+    /// # Errors
+    /// [`TruncateError::InProgress`]. Other errors arrive with the event.
+    pub fn rebuild(&mut self, id: PartitionId, actions: &mut Vec<Action>) -> Result<(), TruncateError> {
+        self.begin_change(id, Change::Rebuild, actions)
+    }
+
+    /// Starts no compaction of a log while `is_paused`.
+    pub fn set_compaction_paused(&mut self, id: PartitionId, is_paused: bool) {
+        self.partitions[id].compaction.is_paused = is_paused;
+    }
+
     /// Starts discarding all records, producers and leader epochs, so that the log starts and ends at `offset`. Completes
     /// like [`Self::truncate`].
     ///

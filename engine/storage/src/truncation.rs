@@ -5,7 +5,7 @@
 //! The log continues in a new segment, so no flushed block is rewritten.
 //!
 //! The two halves of a handover are jobs too. A release ends before that entry, and a takeover is a
-//! truncation that discards nothing.
+//! truncation that discards nothing. So is a rebuild, which only replaces the state of producers and transactions.
 //!
 //! Invariants:
 //! - During a job, the partition has no appends, reads or new log start offsets, and its compaction is aborted.
@@ -15,6 +15,7 @@
 
 pub mod files;
 mod prefix;
+mod rebuild;
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -23,6 +24,7 @@ use alloc::vec::Vec;
 use corelog_base::io::{FileId, IoResult, LogLevel, OpId, Step, StorageTask, is_transient};
 use corelog_base::types::{Instant, Micros, Now, Offset};
 use prefix::{Prefix, Source};
+use rebuild::Rebuild;
 
 use crate::backlog::read::{Round, RunningRound};
 use crate::checkpoint::PartitionCheckpoint;
@@ -58,6 +60,7 @@ pub(crate) enum Change {
     Drop,
     Release { identity: u64 },
     TakeOver,
+    Rebuild,
 }
 
 #[derive(Clone, Copy)]
@@ -101,6 +104,10 @@ struct TruncationJob {
     commit_lock: Option<LockToken>,
     /// The retained batches; `None` if the log is emptied.
     prefix: Option<Prefix>,
+    /// The scan of a [`Change::Rebuild`].
+    rebuild: Option<Rebuild>,
+    /// Held during each of its operations, since it writes files.
+    rebuild_lock: Option<LockToken>,
     /// The read from the backlog that the prefix waits for.
     round: Option<RunningRound>,
     /// The producers with which an emptied log begins.
@@ -160,6 +167,8 @@ impl Truncations {
             lock: log.lock.acquire(Holder::Truncation),
             commit_lock: None,
             prefix: None,
+            rebuild: None,
+            rebuild_lock: None,
             round: None,
             producers: ProducerState::default(),
             arrived: None,
@@ -255,6 +264,7 @@ impl Truncations {
             {
                 Progress::Wait
             }
+            (TruncationStage::Scanning, None) if job.change == Change::Rebuild => job.advance_rebuild(cx)?,
             (TruncationStage::Scanning | TruncationStage::LoadingAborted | TruncationStage::LoadingIndex, None) => {
                 Progress::Next(TruncationStage::Ready)
             }
@@ -287,7 +297,9 @@ impl Truncations {
             (TruncationStage::Journaled(sequence), _) if !may_submit || sequence > cx.journal.durable_sequence() => {
                 Progress::Wait
             }
-            (TruncationStage::Journaled(_), _) if job.change == Change::TakeOver => Progress::Complete,
+            (TruncationStage::Journaled(_), _) if matches!(job.change, Change::TakeOver | Change::Rebuild) => {
+                Progress::Complete
+            }
             (TruncationStage::Journaled(_), prefix) => {
                 let state = job.state.as_ref().expect("the state was journaled");
                 let steps = files::steps(log, state, prefix.as_ref(), &mut cx.io);
@@ -369,6 +381,9 @@ impl Truncations {
         if result.is_err() {
             cx.io.close(opened);
         }
+        if let Some(lock) = job.rebuild_lock.take() {
+            unlock(lock, cx.partitions, cx.removals);
+        }
 
         if let Err(error) = &result
             && is_transient(error)
@@ -426,7 +441,9 @@ impl Truncations {
             // The state does not describe this process's files: a dropped replica's directory must still be removed.
             let has_dir = log.has_dir || (job.change == Change::TakeOver && state.has_dir);
             let file_generation = log.compaction.file_generation;
+            let is_paused = log.compaction.is_paused;
             cx.tails.restore(log, &state);
+            log.compaction.is_paused = is_paused;
             log.has_dir = has_dir;
             log.holes.clear();
             log.compaction.file_generation = file_generation + 1;
@@ -531,8 +548,10 @@ impl TruncationJob {
             // Retention has deleted everything before a gap that contains the offset.
             Change::Truncate(offset) if offset < log.segments[0].base_offset => None,
             Change::Truncate(offset) => Some(self.prefix.insert(Prefix::new(log, offset)).segment.base_offset),
-            Change::Release { .. } if log.active().len > 0 => Some(log.active().base_offset),
-            Change::Release { .. } => log.segments.iter().nth_back(1).map(|segment| segment.base_offset),
+            Change::Release { .. } | Change::Rebuild if log.active().len > 0 => Some(log.active().base_offset),
+            Change::Release { .. } | Change::Rebuild => {
+                log.segments.iter().nth_back(1).map(|segment| segment.base_offset)
+            }
             Change::Reset(_) | Change::Create { .. } | Change::Drop | Change::TakeOver => None,
         };
         let Some(segment) = segment else { return Progress::Next(TruncationStage::Ready) };
@@ -544,8 +563,30 @@ impl TruncationJob {
         Progress::Next(TruncationStage::Sealing(segment))
     }
 
+    /// Scans a log whose segments are all sealed.
+    fn advance_rebuild(&mut self, cx: &mut TruncationContext<'_>) -> Result<Progress, TruncateError> {
+        let log = &mut cx.partitions[self.id];
+        if !log.lock.admits(Holder::IndexRepair) {
+            return Ok(Progress::Wait);
+        }
+
+        // The backlog has outdated producer snapshots, which the copier would write over the new ones.
+        if log.has_backlog() {
+            return await_copy(log, Offset::MAX, cx.write_back);
+        }
+
+        let rebuild = self.rebuild.get_or_insert_with(|| Rebuild::new(log));
+        let Some(steps) = rebuild.advance(log, &mut cx.io)? else { return Ok(Progress::Next(TruncationStage::Ready)) };
+        self.rebuild_lock = Some(log.lock.acquire(Holder::IndexRepair));
+        Ok(Progress::Submit(steps))
+    }
+
     /// Adds the result of a read to the prefix. A failed read counts as an empty file, with the effect given below.
     fn handle_read(&mut self, result: IoResult, cx: &TruncationContext<'_>) -> Result<(), TruncateError> {
+        if let (Some(log), Some(rebuild)) = (cx.partitions.get(self.id), &mut self.rebuild) {
+            return rebuild.handle_completion(log, result, cx.io.block);
+        }
+
         let (Some(log), Some(prefix)) = (cx.partitions.get(self.id), &mut self.prefix) else {
             return Err(TruncateError::Cancelled);
         };
@@ -583,6 +624,13 @@ impl TruncationJob {
             Change::Drop => (EntryKind::Drop, Offset(0), 0),
             Change::TakeOver => {
                 return Some((EntryKind::Truncate, self.arrived.clone().expect("a takeover has a state")));
+            }
+            Change::Rebuild => {
+                let mut state = PartitionCheckpoint { rebuild_from: None, ..PartitionCheckpoint::capture(log) };
+                if let Some(rebuild) = &self.rebuild {
+                    rebuild.apply(log, &mut state);
+                }
+                return Some((EntryKind::Truncate, state));
             }
             Change::Release { .. } => unreachable!("a release journals nothing"),
         };

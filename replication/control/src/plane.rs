@@ -267,6 +267,11 @@ impl ControlPlane {
         self.log.quorum.membership()
     }
 
+    /// Returns the frame with which this node responds to [`log_copy::LogCopy::request`] in a version of the peer protocol.
+    pub fn log_copy_frame(&self, version: u16) -> bytes::Bytes {
+        log_copy_response(&self.log, &self.config).encode(version)
+    }
+
     /// Returns whether this node is the active controller.
     pub fn is_active_controller(&self) -> bool {
         self.node.controller.is_some()
@@ -427,6 +432,15 @@ fn affects_access(record: &MetadataRecord) -> bool {
             | MetadataRecord::RegisterBroker { .. }
             | MetadataRecord::UnregisterBroker { .. }
     )
+}
+
+fn log_copy_response(log: &MetadataLog, config: &BrokerConfig) -> PeerMessage {
+    let leader = log.quorum.leader().and_then(|id| log.image().nodes().get(&id));
+    let leader = leader.zip(config.cluster.as_ref()).map(|(node, cluster)| {
+        let (Endpoint { host, port }, _) = control_address(cluster, log.image(), node);
+        (host, port)
+    });
+    PeerMessage::LogCopy { term: log.quorum.term(), leader, log: log.copy() }
 }
 
 /// Returns the time of Raft's next tick, on the control plane's [`Clock`].
@@ -607,12 +621,8 @@ impl Node {
             PeerMessage::Hello { registered_incarnation } => self.check_incarnation(cx, registered_incarnation),
             PeerMessage::Ping | PeerMessage::LogCopy { .. } => {}
             PeerMessage::CopyLog => {
-                let leader = cx.log.quorum.leader().and_then(|id| cx.log.image().nodes().get(&id));
-                let leader = leader.zip(cx.config.cluster.as_ref()).map(|(node, cluster)| {
-                    let (Endpoint { host, port }, _) = control_address(cluster, cx.log.image(), node);
-                    (host, port)
-                });
-                cx.send(from, PeerMessage::LogCopy { term: cx.log.quorum.term(), leader, log: cx.log.copy() });
+                let response = log_copy_response(cx.log, cx.config);
+                cx.send(from, response);
             }
             PeerMessage::Raft(bytes) => self.handle_raft(cx, from, peer, &bytes),
             PeerMessage::Heartbeat(heartbeat) => self.handle_heartbeat(cx, from, peer, heartbeat),

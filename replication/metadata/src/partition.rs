@@ -475,6 +475,10 @@ impl<'a> Transition<'a> {
 
     /// Lets the most complete available ELR member take over from an empty ISR, unless logs are still awaited.
     fn elect_from_elr(&mut self) {
+        if self.new.elr.is_empty() {
+            return self.elect_restored();
+        }
+
         let PartitionAssignment { elr, recovery, .. } = &self.new;
         let available = self.available(elr);
         let corrupt = self.available(&recovery.corrupt);
@@ -489,6 +493,16 @@ impl<'a> Transition<'a> {
             self.new.recovery.keep_longer_logs(leader);
         }
         self.expand_isr(leader);
+    }
+
+    /// Ends an outage in which all replicas have lost records, once one has got them back from the others.
+    fn elect_restored(&mut self) {
+        if let Some(id) = self.new.recovery.restored(&self.new.replicas)
+            && self.is_available(id)
+        {
+            self.new.recovery.forget_replica(id);
+            self.expand_isr(id);
+        }
     }
 
     /// Applies a leader's ISR change, unless it is based on an older partition epoch.
@@ -550,6 +564,9 @@ impl<'a> Transition<'a> {
         available.sort_by_key(|id| (!self.new.last_known_elr.contains(id), self.new.adding.contains(id)));
         let Some(id) = self.new.recovery.most_complete(&available) else { return };
 
+        if self.old.leader.is_some() && self.old.recovery.corrupt.contains(&id) {
+            self.new.recovery.overrule(self.old.replicas.iter().copied().filter(|other| *other != id));
+        }
         self.elect_alone(id);
         self.new.recovery.forget_replica(id);
         self.new.recovery.ahead.clear();

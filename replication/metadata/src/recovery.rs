@@ -19,12 +19,17 @@ encoded! {
         pub end: i64,
         /// The leader epoch of the last record, or -1.
         pub last_epoch: LeaderEpoch,
+        /// Whether batches between the start and the end may be lost.
+        pub has_gaps: bool,
+        /// The end that a corrupt log is known to have had, or [`i64::MAX`] if the extent of its loss is unknown.
+        pub former_end: i64,
     }
 }
 
 impl LogRange {
     /// A log that has never had a record.
-    pub const EMPTY: Self = Self { start: 0, end: 0, last_epoch: LeaderEpoch(-1) };
+    pub const EMPTY: Self =
+        Self { start: 0, end: 0, last_epoch: LeaderEpoch(-1), has_gaps: false, former_end: i64::MAX };
 
     fn offset_count(self) -> i64 {
         self.end.saturating_sub(self.start)
@@ -58,6 +63,8 @@ encoded! {
         pub corrupt: Vec<BrokerId>,
         /// The replicas that may have committed records which the candidates lack. They keep their logs until the operator decides.
         pub ahead: Vec<BrokerId>,
+        /// The corrupt replicas against whose logs the operator has decided. They do not become `ahead`.
+        pub overruled: Vec<BrokerId>,
         /// While there is no leader, the logs that have been reported.
         pub logs: Vec<(BrokerId, LogRange)>,
         /// While there is no leader, the data directories that held candidates and that their brokers have started without.
@@ -85,6 +92,7 @@ impl RecoveryState {
         self.forget_log(broker);
         self.corrupt.retain(|id| *id != broker);
         self.ahead.retain(|id| *id != broker);
+        self.overruled.retain(|id| *id != broker);
         self.missing_directories.retain(|(id, _)| *id != broker);
     }
 
@@ -101,6 +109,28 @@ impl RecoveryState {
                 self.set_ahead(id);
             }
         }
+    }
+
+    /// If all `replicas` are corrupt, returns one that has got back every record which any of them is known to have had.
+    pub(crate) fn restored(&self, replicas: &[BrokerId]) -> Option<BrokerId> {
+        if !replicas.iter().all(|id| self.corrupt.contains(id)) || !self.missing_directories.is_empty() {
+            return None;
+        }
+
+        let mut ordered = replicas.to_vec();
+        ordered.sort_by_key(|id| self.log_or_empty(*id).has_gaps);
+        let best = self.most_recent(&ordered)?;
+
+        let log = self.log(best)?;
+        let is_covered = |id: &BrokerId| self.log(*id).is_some_and(|other| other.former_end <= log.end);
+        (!log.has_gaps && replicas.iter().all(is_covered)).then_some(best)
+    }
+
+    /// Has the `others` compare their logs with that of a leader which was corrupt and ahead. They may have the gaps of the previous
+    /// leader, which following would not fill.
+    pub(crate) fn overrule(&mut self, others: impl Iterator<Item = BrokerId>) {
+        self.corrupt = others.collect();
+        self.overruled = self.corrupt.clone();
     }
 
     /// Returns the replica with the most complete log, and the first of equal ones.

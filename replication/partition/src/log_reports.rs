@@ -8,6 +8,7 @@ use corelog_metadata::{LogRange, LogReport, MetadataRecord};
 use corelog_storage::log::partition_log::PartitionLog;
 
 use crate::context::ReplicaContext;
+use crate::rejoin::first_possible_gap;
 use crate::replica::ReplicaTable;
 
 /// A submission has no response and may be lost, so it is repeated until the metadata shows its effect.
@@ -73,5 +74,11 @@ pub(crate) fn collect(
 
 pub(crate) fn range_of(log: &PartitionLog) -> LogRange {
     let last_epoch = log.epochs().latest().unwrap_or(LogRange::EMPTY.last_epoch);
-    LogRange { start: log.first_offset().0, end: log.log_end().0, last_epoch }
+    LogRange {
+        start: log.first_offset().0,
+        end: log.log_end().0,
+        last_epoch,
+        has_gaps: log.needs_rebuild() || first_possible_gap(log).is_some(),
+        former_end: log.former_end().map_or(i64::MAX, |end| end.0),
+    }
 }

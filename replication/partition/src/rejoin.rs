@@ -24,6 +24,7 @@ pub(crate) fn outline(log: &PartitionLog) -> LogOutline {
         offsets: log.log_start()..log.log_end(),
         epochs: log.epochs().starts().iter().map(|it| (it.epoch.0, it.start_offset)).collect(),
         gaps: log.gaps().collect(),
+        compacted_end: log.compaction().compacted_end,
     }
 }
 
@@ -41,15 +42,16 @@ pub(crate) fn is_ahead(log: &PartitionLog, leader: &LogOutline, unclean_epoch: L
     fills_gap || (last_epoch >= unclean_epoch && leader_end.max(log.log_start()) < high_watermark(log))
 }
 
+/// Returns the lowest offset at which a corrupt log may have lost a batch. Replay cannot tell that from a gap that was copied.
+pub(crate) fn first_possible_gap(log: &PartitionLog) -> Option<Offset> {
+    let sparse = log.segments().iter().filter(|it| it.has_gaps).map(|it| it.base_offset);
+    sparse.chain(log.gaps().map(|gap| gap.start)).min()
+}
+
 pub(crate) fn plan(log: &PartitionLog, leader: &LogOutline) -> Rejoin {
-    // A lost entry may also have replaced segments, and leader epochs prove nothing after a compaction.
-    if log.config().cleanup_policy.compact || log.log_start() > leader.offsets.start {
+    if log.log_start() > leader.offsets.start {
         return Rejoin::Reset;
     }
-
-    // Replay cannot tell a lost batch from a gap that was copied.
-    let sparse = log.segments().iter().filter(|it| it.has_gaps).map(|it| it.base_offset);
-    let gaps = log.gaps().map(|gap| gap.start);
 
     let leader_epoch_at =
         |offset| leader.epochs.iter().rfind(|(_, start)| *start <= offset).map(|it| LeaderEpoch(it.0));
@@ -57,8 +59,14 @@ pub(crate) fn plan(log: &PartitionLog, leader: &LogOutline) -> Rejoin {
     let diverged =
         changes.map(|at| at.max(leader.offsets.start)).filter(|at| log.epochs().epoch_at(*at) != leader_epoch_at(*at));
 
-    let end = sparse.chain(gaps).chain(diverged).fold(leader.offsets.end, Offset::min);
-    if end.min(log.log_end()) <= leader.offsets.start {
+    let end = diverged.chain(first_possible_gap(log)).fold(leader.offsets.end.min(log.log_end()), Offset::min);
+
+    // The leader may have removed tombstones that the kept records need, and the discarded records may have replaced others.
+    let compacted_end = leader.compacted_end.max(log.compaction().compacted_end);
+    let ends_too_early = log.config().cleanup_policy.compact && end < compacted_end;
+
+    // A rebuild precedes this, so it has failed if it is still needed.
+    if end <= leader.offsets.start || ends_too_early || log.needs_rebuild() {
         Rejoin::Reset
     } else if end < log.log_end() {
         Rejoin::Truncate(end)

@@ -55,6 +55,8 @@ struct Task {
     /// It was found intact, and is remembered only to delay the next survey.
     is_intact: bool,
     fills_gap: bool,
+    /// The attempts at the gap that were repeated for a busy source.
+    gap_retries: u32,
     /// See [`CorruptSegment::has_failed_task`].
     has_failed_task: bool,
     unrepaired: Vec<UnrepairedRange>,
@@ -68,6 +70,8 @@ struct Attempt {
     surveying_since: Option<Instant>,
     search: Option<Search>,
     unrepaired: Vec<UnrepairedRange>,
+    /// See [`Search::has_busy_source`].
+    has_busy_source: bool,
     /// Whether some records exist only in a copy that this log cannot take them from.
     has_incompatible_copy: bool,
 }
@@ -83,7 +87,7 @@ struct Search {
     missing_end: Offset,
     /// Whether all sources so far are known to lack the records.
     is_lost: bool,
-    /// Whether a source has yet to find the extent of its own corruption.
+    /// Whether a source has yet to find the extent of its own corruption, or to finish a rebuild.
     has_busy_source: bool,
     has_incompatible_copy: bool,
 }
@@ -243,6 +247,11 @@ impl Repairs {
         self.tasks.iter().filter(|(_, task)| !task.is_intact).map(|((id, _), _)| *id).collect()
     }
 
+    /// Returns whether a gap of a replica may yet be filled.
+    pub(crate) fn fills_gap(&self, id: PartitionId) -> bool {
+        self.tasks_of(id).any(|task| task.fills_gap)
+    }
+
     /// Returns whether an offline replica must stay so: readers would skip its gaps, and a truncation would interrupt its repair.
     pub(crate) fn keeps_offline(&self, id: PartitionId) -> bool {
         self.tasks_of(id).any(|task| task.fills_gap || task.has_failed_task)
@@ -324,6 +333,7 @@ impl Repairs {
                     surveying_since,
                     search: None,
                     unrepaired: Vec::new(),
+                    has_busy_source: false,
                     has_incompatible_copy: false,
                 });
                 return;
@@ -409,7 +419,9 @@ impl Repairs {
         }
 
         // Until an election, another replica may yet start with the batches of the gap.
-        task.fills_gap &= !fills_gap || (is_leaderless && *outcome == RepairOutcome::Unchanged);
+        let retries_gap = attempt.has_busy_source && !is_leaderless && task.gap_retries < PATIENT_ATTEMPTS;
+        task.gap_retries += u32::from(retries_gap);
+        task.fills_gap &= !fills_gap || ((is_leaderless || retries_gap) && *outcome == RepairOutcome::Unchanged);
         task.has_failed_task &= awaits_source;
         let unrepaired = if let RepairOutcome::Failed(_) = outcome {
             known_holes(cx.logs.partition(id), segment)
@@ -547,9 +559,11 @@ impl Attempt {
         let log = cx.logs.partition(self.request.id);
         let Search { missing_end: end, is_lost, .. } = *search;
         let from = search.wanted.from;
+        self.has_busy_source |= search.has_busy_source;
 
-        // The replica manager decides about a gap that stays.
-        if search.wanted.is_gap() {
+        // The replica manager decides about a gap that stays, unless it is in all replicas and so prevents an election.
+        let is_leaderless = assignment(cx, log).is_some_and(|it| it.leader.is_none());
+        if search.wanted.is_gap() && !(is_lost && is_leaderless) {
             return cx.logs.patch(Patch { end, kind: PatchKind::Missing });
         }
 

@@ -72,6 +72,8 @@ struct Repair {
     describe_at: Instant,
     /// Whether a listed replica has started a truncation. If it needs another one, that has failed.
     has_truncated: bool,
+    /// The result of verifying a listed replica's own segments, if it is compacted.
+    integrity: Option<Integrity>,
 }
 
 /// The replicas of one shard.
@@ -345,8 +347,11 @@ impl Replicas {
         from: Offset,
         max_bytes: u32,
     ) -> Result<Option<CallOutput>, ErrorCode> {
-        if self.offline.contains(&id) || cx.logs.partition(id).is_truncating() {
+        if self.offline.contains(&id) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
+        }
+        if cx.logs.partition(id).is_truncating() {
+            return Err(ErrorCode::KAFKA_STORAGE_ERROR);
         }
         self.repairs.serve(cx, id, ticket, from, max_bytes)
     }
@@ -535,12 +540,17 @@ impl Replicas {
         if partition.leader == Some(node) && partition.leader_epoch > previous_epoch {
             cx.logs.handle_leader_change(cx.now.monotonic);
         }
+
+        // Without a lost marker, compaction would keep the wrong records. Only the registration tells which replicas have a loss.
+        let is_listed = partition.recovery.corrupt.contains(&node);
+        let is_incomplete = is_listed || self.repairs.fills_gap(id) || cx.logs.partition(id).needs_rebuild();
+        cx.logs.set_compaction_paused(id, is_incomplete || cx.broker_epoch.is_none());
         if is_obsolete || cx.logs.partition(id).is_truncating() || cx.broker_epoch.is_none() {
             return self.table.take_offline(cx.logs, id);
         }
 
         // Its log may have gaps, which following would not fill.
-        if partition.recovery.corrupt.contains(&node) {
+        if is_listed {
             self.table.take_offline(cx.logs, id);
             self.report_corruption(id);
             let was_listed =
@@ -548,9 +558,15 @@ impl Replicas {
             if !was_listed {
                 self.repairs.handle_gaps(cx.logs.partition(id));
             }
-            return;
         }
         if !self.is_online(id) && self.repairs.keeps_offline(id) {
+            return;
+        }
+        if cx.logs.partition(id).needs_rebuild() && !cx.logs.is_stopping() {
+            self.table.take_offline(cx.logs, id);
+            cx.logs.rebuild(id, cx.actions).expect("no other change is in progress");
+        }
+        if is_incomplete {
             return;
         }
 
@@ -568,11 +584,6 @@ impl Replicas {
         let is_following = self.table.following(id).is_some_and(|following| following.leader == leader);
         if !is_following || previous_epoch != partition.leader_epoch {
             self.follow(cx, id, leader);
-
-            // It may have led with gaps, after an unclean election.
-            if partition.recovery.unclean_epoch.0 > 0 {
-                self.repairs.handle_gaps(cx.logs.partition(id));
-            }
         }
         if let Some(following) = self.table.following_mut(id) {
             following.is_adding = partition.adding.contains(&node);
@@ -1058,6 +1069,18 @@ impl Replicas {
                     return true;
                 }
 
+                // A lost entry may have replaced segments, whose files then differ from their metadata.
+                if log.config().cleanup_policy.compact && repair.integrity.is_none() {
+                    match cx.logs.check_integrity(cx.now.monotonic, *id) {
+                        Integrity::Unknown => {}
+                        integrity => {
+                            repair.integrity = Some(integrity);
+                            self.resubmit_at = Some(Instant::ZERO);
+                        }
+                    }
+                    return true;
+                }
+
                 // A gap may be filled or deleted at any time, so an outline is used once.
                 let Some(outline) = repair.outline.take().filter(|it| it.leader_epoch == state.leader_epoch.0) else {
                     if repair.describe_at <= cx.now.monotonic {
@@ -1067,7 +1090,8 @@ impl Replicas {
                     return true;
                 };
 
-                if rejoin::is_ahead(log, &outline, state.recovery.unclean_epoch) && !cx.accepts_loss(log) {
+                let may_discard = cx.accepts_loss(log) || state.recovery.overruled.contains(&broker_id);
+                if rejoin::is_ahead(log, &outline, state.recovery.unclean_epoch) && !may_discard {
                     let log = log_reports::range_of(log);
                     let report =
                         LogReport { topic_id, partition, leader_epoch: state.leader_epoch, log, has_waited: false };
@@ -1075,7 +1099,9 @@ impl Replicas {
                     return true;
                 }
 
-                step = rejoin::plan(log, &outline);
+                if repair.integrity != Some(Integrity::Corrupt) {
+                    step = rejoin::plan(log, &outline);
+                }
                 if step == Rejoin::Follow {
                     records.push(MetadataRecord::ReplicaRepaired { broker_id, epoch, topic_id, partition });
                     // The loss may also have hit its backlog.

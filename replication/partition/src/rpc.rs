@@ -107,6 +107,8 @@ pub struct LogOutline {
     pub(crate) epochs: Vec<(i32, Offset)>,
     /// The offsets that it has lost.
     pub(crate) gaps: Vec<Range<Offset>>,
+    /// Below this offset, compaction may have removed batches.
+    pub(crate) compacted_end: Offset,
 }
 
 /// An operation on the state of a share partition whose group has an authenticated owner.
@@ -653,8 +655,13 @@ mod tests {
         let excerpt =
             Excerpt { batches: vec![7, 8], complete_end: Offset(3), compacted_end: Offset(4), first_dirty: Offset(5) };
         let gaps = vec![Offset(6)..Offset(7), Offset(8)..Offset(9)];
-        let outline =
-            LogOutline { leader_epoch: 3, offsets: Offset(4)..Offset(10), epochs: vec![(1, Offset(5))], gaps };
+        let outline = LogOutline {
+            leader_epoch: 3,
+            offsets: Offset(4)..Offset(10),
+            epochs: vec![(1, Offset(5))],
+            gaps,
+            compacted_end: Offset(6),
+        };
         let samples = [
             ("add partitions", request(Call::AddPartitions(add))),
             ("write marker", request(Call::WriteMarker { marker })),

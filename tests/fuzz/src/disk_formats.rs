@@ -26,9 +26,9 @@ use crate::node;
 /// Recovers from a corrupted data directory. The first byte selects the fixture and options; the rest are edits.
 pub fn data_directory(input: &[u8]) {
     static DIRS: LazyLock<Vec<Files>> =
-        LazyLock::new(|| ["v5-killed", "v5-stopped", "v5-backlog"].map(Files::from_fixture).into());
+        LazyLock::new(|| ["v5-killed", "v5-stopped", "v5-backlog", "v6-backlog"].map(Files::from_fixture).into());
     let Some((mode, edits)) = input.split_first() else { return };
-    let mut files = DIRS[usize::from(mode % 4).min(2)].clone();
+    let mut files = DIRS[usize::from(mode % 4)].clone();
     files.edit(edits);
     seal(&mut files.files);
     let shards = if mode & 4 == 0 { 1 } else { 2 };
@@ -244,7 +244,7 @@ pub fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
         ("metadata_snapshot", "previous".to_owned(), previous),
         ("metadata_snapshot", "current".to_owned(), snapshot::to_bytes(&image())),
     ];
-    for dir in ["v2-journal", "v5-journal", "v5-killed", "v5-stopped", "v5-backlog"] {
+    for dir in ["v2-journal", "v5-journal", "v5-killed", "v5-stopped", "v5-backlog", "v6-stopped", "v6-backlog"] {
         for (path, content) in Files::from_fixture(dir).files {
             let name = format!("{dir}-{}", path.replace('/', "-"));
             // The payload of an A/B file.

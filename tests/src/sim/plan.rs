@@ -185,6 +185,10 @@ pub enum Trigger {
 pub enum DiskChange {
     /// A bit flips in the journal, in a batch of the first partition that this many others follow.
     FlipBit(usize),
+    /// A bit flips in the journal for each partition, in a committed batch that stays intact on the other replicas.
+    FlipBits,
+    /// A block of each file of the metadata journal is lost.
+    CorruptMetadata,
     /// The shards return to the state of [`Fault::SnapshotDisk`].
     Restore,
     /// An empty directory takes the place of the disk.

@@ -271,7 +271,10 @@ impl World {
             links: BTreeMap::new(),
             next_link: 1,
             peers: PeerNetwork::default(),
-            checker: ReplicaChecker::new(plan.scenario == Some(Scenario::OverlappingFaults)),
+            checker: ReplicaChecker::new(matches!(
+                plan.scenario,
+                Some(Scenario::OverlappingFaults | Scenario::CorruptJournals)
+            )),
             forced_quorum: None,
             sasl: SaslState::new(&plan),
             store: Store::new(&plan),

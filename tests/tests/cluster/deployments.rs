@@ -468,6 +468,7 @@ fn majority_of_the_voters_forms_and_refuses_another_founding_needs_root() {
     let founding = node.data_dir().join("founding.id");
     let original = std::fs::read(&founding).unwrap();
     std::fs::write(&founding, "1\n").unwrap();
+    std::fs::remove_file(node.data_dir().join("founding.id.copy")).unwrap();
     let before = node.copy_data();
     node.respawn(address(3, CLIENT_PORT));
     let failure = node.try_wait_ready().unwrap_err();

@@ -30,7 +30,8 @@ const PLAIN: (TopicId, &str) = (TopicId([1; 16]), "plain");
 const SHORT: (TopicId, &str) = (TopicId([2; 16]), "short");
 const PLAIN_RECORDS: i64 = 12;
 const SHORT_RECORDS: i64 = 40;
-const CURRENT_FIXTURES: [&str; 2] = ["v5-stopped", "v5-killed"];
+const CURRENT_FIXTURES: [&str; 2] = ["v6-stopped", "v6-killed"];
+const EARLIER_FIXTURES: [&str; 2] = ["v5-stopped", "v5-killed"];
 
 fn config() -> BrokerConfig {
     let mut config = BrokerConfig::default();
@@ -241,7 +242,13 @@ pub(crate) fn save_if_requested(disk: &FaultDisk, name: &str) {
     for path in disk.paths() {
         let target = Path::new(&target).join(name).join(&path);
         std::fs::create_dir_all(target.parent().unwrap()).unwrap();
-        std::fs::write(target, disk.bytes(&path).unwrap()).unwrap();
+        let mut bytes = disk.bytes(&path).unwrap();
+        if path.starts_with("metadata/snapshot-") {
+            // The rest is preallocated space.
+            bytes
+                .truncate(bytes.iter().rposition(|byte| *byte != 0).map_or(1, |last| last + 1).next_multiple_of(BLOCK));
+        }
+        std::fs::write(target, bytes).unwrap();
     }
 }
 
@@ -259,8 +266,25 @@ fn current_format_round_trips() {
 
 #[test]
 fn fixtures_open() {
-    for name in CURRENT_FIXTURES {
+    for name in EARLIER_FIXTURES.into_iter().chain(CURRENT_FIXTURES) {
         verify(load_fixture(name));
+    }
+}
+
+#[test]
+fn single_broker_survives_any_bad_block_of_its_metadata_and_checkpoints() {
+    for disk in write() {
+        let is_covered =
+            |path: &String| ["metadata/", "shard-0/checkpoint-", "superblock-"].iter().any(|it| path.starts_with(it));
+        for path in disk.paths().into_iter().filter(is_covered) {
+            let bytes = disk.bytes(&path).unwrap();
+            for (index, block) in bytes.chunks(BLOCK).enumerate().filter(|(_, block)| block.iter().any(|it| *it != 0)) {
+                println!("block {index} of {path}");
+                let mut damaged = disk.clone();
+                damaged.corrupt(&path, |bytes| bytes[index * BLOCK..][..block.len()].fill(0));
+                verify(Broker::start(damaged).node.disk.kill(1));
+            }
+        }
     }
 }
 

@@ -317,11 +317,15 @@ fn writable_after_lost_leader_epoch() {
     let (mut node, _) = start(FaultDisk::new(4096, 1), false).unwrap();
     create_topic(&mut node, "t", TOPIC);
     assert_eq!(produce(&mut node), 0);
+    let snapshots = ["metadata/snapshot-a", "metadata/snapshot-b"].map(|path| (path, node.disk.bytes(path).unwrap()));
     // Only an unclean restart bumps the leader epochs.
     let (mut node, _) = start(node.disk.kill(1), false).unwrap();
     assert_eq!(produce(&mut node), 1);
-    // Keep only the first incarnation's metadata journal files.
+    // Keep only the first incarnation's metadata files.
     let mut disk = stop(node);
+    for (path, bytes) in snapshots {
+        disk.replace(path, &bytes);
+    }
     for path in disk.paths().into_iter().filter(|path| path.starts_with("metadata/journal-")) {
         let bytes = disk.bytes(&path).unwrap();
         if FileHeader::decode(&bytes).is_ok_and(|header| header.incarnation > 1) {

@@ -123,6 +123,7 @@ impl DataDir {
             created_ms: 4,
             sealed: vec![sealed],
             backlog: Vec::new(),
+            rebuild_from: None,
             epochs: vec![(2, Offset(0))],
             producers: Vec::new(),
             cleanings: 0,

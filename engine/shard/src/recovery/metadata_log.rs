@@ -214,6 +214,10 @@ impl MetadataRecovery<'_> {
         }
 
         for corruption in &recovered.corruption {
+            if log.is_unaffected_by(corruption) {
+                self.storage.report.warn(format!("metadata log is corrupt, but no data is lost: {corruption}"));
+                continue;
+            }
             self.storage.accept_loss(format!("metadata log is corrupt: {corruption}"))?;
             self.storage.is_metadata_lost = true;
         }

@@ -82,6 +82,7 @@ impl OldPartition {
             high_watermark_hint: self.high_watermark_hint,
             transactions: TransactionsCheckpoint::default(),
             backlog: Vec::new(),
+            rebuild_from: None,
         }
     }
 }

@@ -9,8 +9,9 @@
 //! - A segment that gets its own batches back keeps its metadata, so a rename commits it. Any other is journaled.
 //! - Memory use is two chunks and two patches, whatever the size of the holes.
 
+mod markers;
 mod patch;
-mod survey;
+pub(crate) mod survey;
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -21,6 +22,7 @@ use core::ops::Range;
 use corelog_base::io::{FileId, IoResult, LogLevel, OpId, Step, StorageTask, is_full, is_transient};
 use corelog_base::types::{Instant, Now, Offset};
 use corelog_wire::record_batch::{self, HEADER_LEN, RecordBatch, import};
+use markers::{MarkerScan, Markers};
 pub use patch::{EXCERPT_BYTES_MAX, Excerpt, Patch, PatchKind, Unusable, Wanted};
 use survey::{CHUNK_BYTES, NeedsRead, Survey, Window};
 
@@ -34,7 +36,7 @@ use crate::log::segment::{Hole, Segment, can_span};
 use crate::read::check_batch;
 use crate::submit::opened_files;
 use crate::writeback::steps::{is_retriable, write_small_file};
-use crate::{PartitionId, StorageError, paths};
+use crate::{PartitionId, StorageError};
 
 /// An empty file in the data directory, which makes the next start look for temporary files in all partitions.
 pub(crate) const REWRITE_MARKER: &str = "repaired";
@@ -86,17 +88,17 @@ pub(crate) fn prepare(now: Now, request: RepairRequest, cx: &mut CompactionConte
         return false;
     }
 
-    // The producer snapshot after a gap must have been written, so that the repair can remove it.
-    let next = log.segments.get(log.segment_of(request.segment) + 1).filter(|next| request.fills_gap && next.len > 0);
-    let last = next.map_or(request.segment, |next| next.base_offset);
-    if last < log.compaction.checkpointed_end() {
-        return true;
+    let base = request.segment;
+    if base < log.compaction.checkpointed_end() {
+        // The search for lost markers reads the next segment's producer snapshot.
+        let next = log.segments[log.segment_of(base) + 1].base_offset;
+        return !(markers::may_be_given_up(log, base) && cx.write_back.request_files(log, next + 1));
     }
 
-    if last == log.active().base_offset {
+    if base == log.active().base_offset {
         cx.tails.roll(log, now.wall_ms);
     }
-    let end = log.segments[log.segment_of(last) + 1].base_offset;
+    let end = log.segments[log.segment_of(base) + 1].base_offset;
     if log.flushed.segment < end {
         log.compaction.round_end = log.compaction.round_end.max(end);
         cx.write_back.track(cx.journal.newest_ordinal().unwrap_or(0), log.id());
@@ -139,6 +141,8 @@ struct Job {
     /// The patches that have arrived, each with its first offset: the awaited one, and the one that has ended the probe.
     patches: Vec<(Offset, Patch)>,
     has_missing: bool,
+    /// The transaction markers that take the place of lost ones.
+    markers: Markers,
     output: Option<Output>,
     /// Held during a write, and from the commit to the end.
     lock: Option<LockToken>,
@@ -148,6 +152,7 @@ struct Job {
 enum Stage {
     Surveying(Survey),
     Probing,
+    FindingMarkers(Box<MarkerScan>),
     Rewriting,
     /// The last write has started.
     Written,
@@ -205,6 +210,7 @@ impl Repairer {
             awaited: None,
             patches: Vec::new(),
             has_missing: false,
+            markers: Markers::new(),
             output: None,
             lock: None,
         };
@@ -282,12 +288,13 @@ impl Repairer {
             return Ok(());
         }
 
-        let result = match job.lock.take() {
-            Some(lock) => {
+        let result = match (job.lock.take(), &mut job.stage) {
+            (Some(lock), _) => {
                 cx.slots.release(lock, cx.partitions, cx.removals);
                 result.map(drop)
             }
-            None => job.window.handle_read(result, cx.io.block),
+            (None, Stage::FindingMarkers(scan)) => scan.handle_read(result, cx.io.block),
+            (None, _) => job.window.handle_read(result, cx.io.block),
         };
         if let Err(error) = result {
             let may_retry = is_transient(&error) && !is_full(&error);
@@ -351,6 +358,20 @@ impl Job {
             }
             Stage::Surveying(survey) => survey.step(log, segment, &mut self.window).map(Progress::Worked),
             Stage::Probing => return self.probe(log, cx.io.block),
+            Stage::FindingMarkers(scan) => {
+                return match scan.advance(log, segment, &mut cx.io) {
+                    Ok(Some(steps)) => Progress::Submit(steps),
+                    Ok(None) => {
+                        self.markers = scan.finish(log, segment);
+                        self.stage = Stage::Rewriting;
+                        Progress::Worked(0)
+                    }
+                    Err(markers::Corrupt::Batch) => RepairOutcome::Interrupted.into(),
+                    Err(markers::Corrupt::Index) => {
+                        RepairOutcome::Failed("its transaction index is corrupt too".into()).into()
+                    }
+                };
+            }
             Stage::Rewriting => {
                 let is_last = self.holes.is_empty() && self.position == segment.len;
                 if is_last || self.output().pending() >= CHUNK_BYTES.max(cx.io.block) {
@@ -448,7 +469,11 @@ impl Job {
         let segment = &log.segments[log.segment_of(self.request.segment)];
         self.output = Some(Output::new(log, number, segment.base_offset, segment.created_ms, block));
         self.rewind(log, segment);
-        self.stage = Stage::Rewriting;
+        self.stage = if markers::may_be_given_up(log, segment.base_offset) {
+            Stage::FindingMarkers(MarkerScan::new(log, segment).into())
+        } else {
+            Stage::Rewriting
+        };
         Progress::Worked(0)
     }
 
@@ -456,7 +481,10 @@ impl Job {
     fn rewrite(&mut self, log: &PartitionLog) -> Result<Progress, NeedsRead> {
         if self.holes.front().is_some_and(|hole| hole.bytes.start == self.position) {
             return Ok(match self.next_patch(log) {
-                Ok((from, patch)) => Progress::Worked(apply(log, from, &patch, self.output())),
+                Ok((from, patch)) => {
+                    let output = self.output.as_mut().expect("the rewrite has begun");
+                    Progress::Worked(apply(log, from, &patch, &self.markers, output))
+                }
                 Err(progress) => progress,
             });
         }
@@ -496,13 +524,6 @@ impl Job {
             steps.push(Step::SyncDir { path: String::new() });
         }
         if is_last {
-            // The later producer snapshots were taken without the batches of the gap.
-            let at = log.segment_of(self.request.segment);
-            if self.end > log.segments[at].next_offset {
-                for later in log.segments.range(at + 1..) {
-                    steps.push(Step::RemoveFile { path: paths::file(&log.dir(), later.base_offset, "snapshot") });
-                }
-            }
             steps.extend(output.finish_steps(log, self.end, &[], cx.io.ids));
             self.stage = Stage::Written;
         } else {
@@ -546,7 +567,7 @@ fn append(batch: &RecordBatch<'_>, output: &mut Output) {
 }
 
 /// Adds a patch that begins at offset `from` to the output. Returns its size.
-fn apply(log: &PartitionLog, from: Offset, patch: &Patch, output: &mut Output) -> usize {
+fn apply(log: &PartitionLog, from: Offset, patch: &Patch, markers: &Markers, output: &mut Output) -> usize {
     output.is_changed |= !matches!(patch.kind, PatchKind::Identical(_));
     match &patch.kind {
         PatchKind::Identical(bytes) | PatchKind::Equivalent(bytes) => {
@@ -555,8 +576,24 @@ fn apply(log: &PartitionLog, from: Offset, patch: &Patch, output: &mut Output) -
             }
             bytes.len()
         }
-        PatchKind::Missing | PatchKind::GivenUp => {
-            output.append(&placeholder(log, from..patch.end, patch.kind == PatchKind::GivenUp), MaxTimestamp::NONE);
+        PatchKind::Missing => {
+            output.append(&placeholder(log, from..patch.end, false), MaxTimestamp::NONE);
+            HEADER_LEN
+        }
+        PatchKind::GivenUp => {
+            let skip = |offsets: Range<Offset>, output: &mut Output| {
+                if !offsets.is_empty() {
+                    output.append(&placeholder(log, offsets, true), MaxTimestamp::NONE);
+                }
+            };
+
+            let mut next = from;
+            for (&offset, marker) in markers.range(from..patch.end) {
+                skip(next..offset, output);
+                append(&RecordBatch::split_from(marker).expect("a marker is a batch").0, output);
+                next = offset + 1;
+            }
+            skip(next..patch.end, output);
             HEADER_LEN
         }
     }

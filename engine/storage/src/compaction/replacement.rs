@@ -226,6 +226,11 @@ impl PartitionLog {
             return Err(no_such_segments());
         }
 
+        let old_end = self.segments[last].next_offset;
+        if old_end < new.next_offset {
+            self.rebuild_from = Some(self.rebuild_from.map_or(old_end, |known| known.min(old_end)));
+        }
+
         let sources: Vec<Offset> = self.segments.drain(first..=last).map(|s| s.base_offset).collect();
         self.segments.insert(first, Segment { aborted: replacement.aborted, ..new.restore() });
 

@@ -32,6 +32,8 @@ pub struct CompactionState {
     pub(crate) round_end: Offset,
     /// Compaction failed and is disabled until the next restart.
     pub(crate) is_uncleanable: bool,
+    /// See [`crate::LogStore::set_compaction_paused`].
+    pub(crate) is_paused: bool,
     /// The last job ran out of disk space, so the next one requires space for its worst case.
     pub(crate) ran_out_of_space: bool,
 }

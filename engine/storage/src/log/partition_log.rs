@@ -113,6 +113,10 @@ pub struct PartitionLog {
     pub(crate) compaction: CompactionState,
     /// The corrupt parts of sealed segments that a repair has found. Those of one segment are in order.
     pub(crate) holes: Vec<Hole>,
+    /// The first offset of the batches that a repair has put into a gap, until the producer state includes them.
+    pub(crate) rebuild_from: Option<Offset>,
+    /// See [`Self::former_end`].
+    pub(crate) former_end: Option<Offset>,
     /// The newest journaled log start offset that is not yet durable.
     pub(crate) log_start_pending: Option<(Offset, AckPoint)>,
     /// The segments in the object store, as recorded in the metadata.
@@ -338,6 +342,18 @@ impl PartitionLog {
             .filter(|gap| !gap.is_empty())
     }
 
+    /// Returns whether the producer state and the transaction indexes were derived without some of the batches. The log must not
+    /// be used until [`crate::LogStore::rebuild`] has corrected them.
+    #[inline]
+    pub fn needs_rebuild(&self) -> bool {
+        self.rebuild_from.is_some()
+    }
+
+    /// Returns the highest end offset of which recovery found evidence, unless it has lost more than single commits of the journal.
+    pub fn former_end(&self) -> Option<Offset> {
+        self.former_end
+    }
+
     /// Returns the traffic counters.
     #[inline]
     pub fn counts(&self) -> &PartitionCounts {
@@ -412,6 +428,8 @@ impl PartitionLog {
             unflushed_records: 0,
             compaction: CompactionState::default(),
             holes: Vec::new(),
+            rebuild_from: None,
+            former_end: None,
             log_start_pending: None,
             remote: None,
             remote_bytes: 0,

@@ -10,8 +10,11 @@
 //! ```
 
 use alloc::string::String;
+use alloc::vec;
 use alloc::vec::Vec;
 
+use corelog_base::ids::Ids;
+use corelog_base::io::{OpenMode, Step};
 use corelog_base::types::{Offset, ProducerEpoch};
 
 use crate::log::partition_log::PartitionLog;
@@ -25,6 +28,8 @@ const CRC_AT: usize = 2;
 const ENTRIES_AT: usize = 6;
 const ENTRY_BYTES: usize = 46;
 const NONE: i32 = -1;
+/// A larger snapshot is ignored.
+const READ_BYTES_MAX: usize = 1 << 20;
 
 /// A producer in a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -65,12 +70,23 @@ impl ProducerEntry {
 
 /// Returns the producers at the flushed offset, in the order of their ids.
 pub(crate) fn flushed_producers(p: &PartitionLog) -> Vec<ProducerEntry> {
-    p.flushed_producers.iter().map(|(id, producer)| ProducerEntry::of(id, producer)).collect()
+    entries(&p.flushed_producers)
 }
 
 /// The producers at the log end, in the order of their ids.
 pub fn producers_at_end(p: &PartitionLog) -> Vec<ProducerEntry> {
-    p.producers.iter().map(|(id, producer)| ProducerEntry::of(id, producer)).collect()
+    entries(&p.producers)
+}
+
+pub(crate) fn entries(state: &ProducerState) -> Vec<ProducerEntry> {
+    state.iter().map(|(id, producer)| ProducerEntry::of(id, producer)).collect()
+}
+
+/// Returns the steps that read the input of [`restore`].
+pub(crate) fn read_steps(log: &PartitionLog, offset: Offset, ids: &mut Ids) -> Vec<Step> {
+    let file = ids.file();
+    let open = Step::Open { file, path: paths::file(&log.dir(), offset, "snapshot"), mode: OpenMode::READ_BUFFERED };
+    vec![open, Step::Read { file, offset: 0, len: READ_BYTES_MAX }, Step::Close { file }]
 }
 
 /// Returns the state in the snapshot file at `offset`, with one batch per producer, or `None` if the file is invalid.

@@ -477,6 +477,7 @@ pub(super) mod tests {
             high_watermark_hint: Offset(0),
             transactions: Default::default(),
             backlog: Vec::new(),
+            rebuild_from: None,
         };
         let id = TopicId(saved.topic_id);
         let mut partition =

@@ -4,11 +4,11 @@
 //! their other records and fetch the lost ones. If it is unknown which are affected, also after a restart
 //! before the loss was reported, all replicas of this broker are. Lost metadata is never accepted automatically.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
 use corelog_base::config::BrokerConfig;
-use corelog_base::types::ShardTopology;
+use corelog_base::types::{Offset, ShardTopology};
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_wire::ids::TopicId;
@@ -36,6 +36,10 @@ pub(super) struct RepairPolicy {
     lost: BTreeSet<(TopicId, i32)>,
     /// Whether any replica may have lost data.
     is_loss_unbounded: bool,
+    /// Whether more is lost than commits within a journal: files, or the end of a journal.
+    pub(super) has_lost_files: bool,
+    /// For each partition, the end of the lost batches that an entry header or a high watermark reveals.
+    lost_ends: BTreeMap<(TopicId, i32), Offset>,
 }
 
 /// The most replicas that a registration lists as lost.
@@ -71,6 +75,18 @@ impl RepairPolicy {
             Some(Scope::Log(log)) => self.lost.extend([(log.topic_id(), log.index())]),
             Some(Scope::Shard(_)) | None => self.is_loss_unbounded = true,
         }
+    }
+
+    /// Records that a partition had batches up to `end`.
+    pub(super) fn record_lost_end(&mut self, partition: (TopicId, i32), end: Offset) {
+        let known = self.lost_ends.entry(partition).or_default();
+        *known = end.max(*known);
+    }
+
+    /// Returns [`PartitionLog::former_end`].
+    pub(super) fn former_end(&self, log: &PartitionLog) -> Option<Offset> {
+        let lost_end = self.lost_ends.get(&(log.topic_id(), log.index())).copied().unwrap_or_default();
+        (!self.has_lost_files).then_some(lost_end.max(log.high_watermark_hint))
     }
 
     /// Returns whether this is a cluster node whose metadata is recovered.

@@ -293,6 +293,9 @@ impl Replay {
             handle_gap(partition, end, recovery)?;
         }
 
+        if partition.high_watermark_hint > partition.log_end() {
+            recovery.repair.record_lost_end(key, partition.high_watermark_hint);
+        }
         finish_replay(partition, log_start);
         Ok(())
     }
@@ -383,7 +386,7 @@ fn replay_replacement(
 fn handle_gap(partition: &PartitionLog, base_offset: Offset, recovery: &mut Recovery<'_>) -> Result<(), StartError> {
     let lost =
         format!("{}-{}: offsets {} to {}", partition.topic(), partition.index(), partition.log_end(), base_offset - 1);
-    recovery.accept_replica_loss(
+    recovery.accept_commit_loss(
         Scope::Log(partition),
         format!("acknowledged records are lost (missing from the journal): {lost}"),
     )

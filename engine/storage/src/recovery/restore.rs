@@ -8,7 +8,7 @@ use corelog_base::ids::Ids;
 use corelog_base::io::Step;
 use corelog_base::types::ShardTopology;
 use corelog_metadata::MetadataImage;
-use corelog_metadata::ids::BrokerId;
+use corelog_metadata::ids::{BrokerId, PartitionIndex};
 
 use super::partition_dirs::UnclaimedDirs;
 use super::shard_files::RecoveredShard;
@@ -95,6 +95,13 @@ impl StoreBuilder<'_> {
             }
             report_lost_backlog(recovery, logs.partition(id), &lost_files);
             logs.account_recovered(id);
+
+            // Only the start that finds a loss knows its extent.
+            let log = logs.partition_mut(id);
+            let state = image.partition(log.topic_id(), PartitionIndex(log.index()));
+            if state.is_some_and(|it| !it.recovery.corrupt.contains(&BrokerId(config.node_id))) {
+                log.former_end = recovery.repair.former_end(log);
+            }
         }
 
         if recovery.report.needs_repair {

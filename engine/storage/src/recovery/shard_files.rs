@@ -8,7 +8,7 @@ use core::cmp::Ordering;
 use corelog_base::config::BrokerConfig;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Disk, IoError, OpenMode, Step};
-use corelog_base::types::ShardTopology;
+use corelog_base::types::{Offset, ShardTopology};
 use corelog_metadata::MetadataImage;
 use corelog_metadata::ids::BrokerId;
 use corelog_wire::ids::TopicId;
@@ -23,7 +23,7 @@ use super::{Recovery, RecoveryEvent, StartError, run_chain, start_error};
 use crate::ab_file::Slot;
 use crate::checkpoint::{self, Checkpoint};
 use crate::journal::{
-    BATCH_BYTES_MAX, Corruption, EntryHeader, EntryKind, Files, Geometry, JournalId, JournalKind, RecoveredJournal,
+    BATCH_BYTES_MAX, EntryHeader, EntryKind, Files, Geometry, JournalId, JournalKind, RecoveredJournal,
     ZERO_COPY_BYTES_MIN,
 };
 use crate::superblock::{Contents, Superblock};
@@ -301,7 +301,7 @@ impl ShardFiles {
         };
 
         check_metadata_offset(&self.dir, applied, image, recovery)?;
-        check_corruption(self.topology, &journal.corruption, &replay, &recovery_point, image, recovery)?;
+        check_corruption(self.topology, &journal, &replay, &recovery_point, image, recovery)?;
         recovery.stored_topics.extend(replay.topics());
         recovery.report.entries += replay.entries;
         Ok(Ok(RecoveredShard {
@@ -338,7 +338,7 @@ fn check_metadata_offset(
 /// Treats journal corruption as data loss unless the affected entries are checkpointed or their topic is deleted.
 fn check_corruption(
     topology: ShardTopology,
-    corruption: &[Corruption],
+    journal: &RecoveredJournal,
     replay: &Replay,
     recovery_point: &RecoveryPoint,
     image: &MetadataImage,
@@ -357,7 +357,7 @@ fn check_corruption(
         });
         written_back || image.topic_by_id(TopicId(entry.topic_id)).is_none()
     };
-    for corruption in corruption {
+    for corruption in &journal.corruption {
         if corruption.complete && corruption.lost.iter().all(is_redundant) {
             recovery.report.warn(format!("journal is corrupt, but no data is lost: {corruption}"));
             continue;
@@ -370,7 +370,17 @@ fn check_corruption(
         // The real cause may be an unreadable newer checkpoint that had released these files.
         let prefix = recovery_point.error_prefix();
         let message = format!("{prefix}journal is corrupt and acknowledged records are lost: {corruption}");
-        recovery.accept_replica_loss(scope, message)?;
+        if corruption.sequences.is_empty() || corruption.sequences.end > journal.end {
+            recovery.accept_replica_loss(scope, message)?;
+            continue;
+        }
+
+        recovery.accept_commit_loss(scope, message)?;
+        for entry in corruption.lost.iter().filter(|entry| !entry.kind.is_state() && entry.kind != EntryKind::Replaced)
+        {
+            let end = Offset(entry.last_offset.0.saturating_add(1));
+            recovery.repair.record_lost_end((TopicId(entry.topic_id), entry.partition), end);
+        }
     }
     Ok(())
 }

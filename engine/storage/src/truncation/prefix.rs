@@ -321,6 +321,7 @@ impl Prefix {
         }
 
         new.log_start = log.log_start;
+        new.rebuild_from = log.rebuild_from.filter(|from| *from < self.end);
         new.epochs = log.epochs.clone();
         new.compaction.first_dirty = log.compaction.first_dirty.min(self.end);
         for old in log.segments.iter().rev().filter(|old| old.base_offset < self.end) {

@@ -6,6 +6,7 @@
 //!   therefore restores an image that has no uncommitted entries and is at least as new as any shard's state.
 //!   A [sole member](MetadataLog::is_sole_member) stores no commit offsets, because recovery commits its whole log.
 //! - A snapshot is taken only while no journal write is in flight, and replaces all earlier writes.
+//! - No quorum can replace the log of a sole voter. So a snapshot, which has parity, soon becomes a second copy of its entries.
 
 use alloc::boxed::Box;
 use alloc::collections::VecDeque;
@@ -21,7 +22,7 @@ use corelog_metadata::encoding::{self, EncodeError};
 use corelog_metadata::ids::{ClusterId, MetadataOffset};
 use corelog_metadata::quorum::{
     Committed, HardState, LogEntry, Membership, MembershipChange, MembershipError, MessageError, ProposalId,
-    ProposeError, Quorum, QuorumConfig, ReadyNumber, Recovered, Snapshot, SnapshotMeta,
+    ProposeError, Quorum, QuorumConfig, ReadyNumber, Recovered, Role, Snapshot, SnapshotMeta,
 };
 use corelog_metadata::{
     ApplyError, Feature, MetadataChange, MetadataDelta, MetadataImage, MetadataRecord, snapshot, v0_4,
@@ -35,6 +36,10 @@ use super::{DIR, LocalNode, MetadataError, SNAPSHOT};
 
 /// Delay before retrying a failed snapshot.
 const SNAPSHOT_RETRY: Micros = Micros::from_secs(1);
+
+/// The least time from a sole voter's write to its snapshot, and the rate in bytes per second that such snapshots may take.
+const BACKUP_DELAY_MIN: Micros = Micros::from_secs(1);
+const BACKUP_RATE: u64 = 64 << 10;
 
 /// Upper bound on an entry's framing, in bytes.
 const ENTRY_OVERHEAD: usize = 64;
@@ -110,6 +115,8 @@ struct SnapshotInFlight {
     meta: SnapshotMeta,
     /// It came from the leader. Later writes depend on it, so they wait.
     is_install: bool,
+    /// The quorum drops the entries that it covers, so that a lagging member needs a snapshot too.
+    compacts: bool,
 }
 
 #[derive(Debug)]
@@ -161,6 +168,12 @@ pub struct MetadataLog {
     /// The first journal file that the newest snapshot needs. Initially the last file of the previous incarnation.
     first_ordinal: u64,
     is_snapshot_requested: bool,
+    /// Whether the journal has writes of this process that no snapshot covers.
+    has_uncovered_writes: bool,
+    /// The time at which a sole voter takes a snapshot of them, and its delay.
+    backup_at: Option<Instant>,
+    backup_delay: Micros,
+    is_backup_due: bool,
     /// Whether the stored log may be in the formats of [`v0_4`]. A snapshot replaces it once all nodes are upgraded.
     has_old_formats: bool,
     snapshot: Option<SnapshotInFlight>,
@@ -214,6 +227,10 @@ impl MetadataLog {
             snapshot_offset: image.offset(),
             first_ordinal: journal.next_ordinal().saturating_sub(1),
             is_snapshot_requested: false,
+            has_uncovered_writes: false,
+            backup_at: None,
+            backup_delay: BACKUP_DELAY_MIN,
+            is_backup_due: false,
             has_old_formats: false,
             snapshot: None,
             closing: None,
@@ -379,6 +396,7 @@ impl MetadataLog {
 
     /// Persists, commits and applies pending entries. Call at the end of each iteration and after completions.
     pub fn poll(&mut self, now: Now, actions: &mut Vec<Action>) {
+        self.is_backup_due |= self.backup_at.take_if(|at| *at <= now.monotonic).is_some();
         loop {
             self.queue_writes();
             if let Err(error) = self.write() {
@@ -394,8 +412,15 @@ impl MetadataLog {
             }
         }
 
+        if !self.is_backup_due && self.needs_backup() {
+            self.backup_at.get_or_insert(now.monotonic + self.backup_delay);
+        }
         self.poll_snapshot(now, actions);
         self.journal.close_if_idle(now.monotonic, self.image.offset().0, &mut self.ids, actions);
+    }
+
+    fn needs_backup(&self) -> bool {
+        self.has_uncovered_writes && self.quorum.membership().with_role(Role::Voter).eq([self.options.local.id])
     }
 
     /// Queues the state that the quorum wants persisted, and the new commit offset.
@@ -467,7 +492,8 @@ impl MetadataLog {
 
     /// Moves queued writes to the journal until it is full or a snapshot must come first.
     fn write(&mut self) -> Result<(), MetadataError> {
-        if self.snapshot.is_none() && self.is_snapshot_due() {
+        let is_backup_due = self.is_backup_due && self.needs_backup() && self.image.offset() >= self.snapshot_offset;
+        if self.snapshot.is_none() && (is_backup_due || self.is_snapshot_due()) {
             // Further writes wait too, so that the journal drains.
             if self.journal.durable_sequence() < self.sequence {
                 return Ok(());
@@ -545,6 +571,7 @@ impl MetadataLog {
             payload_crc: crc32c::crc32c(payload),
         };
         self.sequence = self.journal.append(entry, &[payload]).sequence;
+        self.has_uncovered_writes = true;
     }
 
     fn is_snapshot_due(&self) -> bool {
@@ -567,9 +594,16 @@ impl MetadataLog {
         assert!(self.snapshot.is_none(), "one snapshot is written at a time");
         assert!(self.journal.durable_sequence() >= self.sequence, "a snapshot covers only durable writes");
 
+        let compacts = !is_install && self.is_snapshot_due();
         let hard_state = self.hard_state.as_mut().expect("a snapshot follows a hard state");
         hard_state.committed = hard_state.committed.max(meta.offset);
-        let content = encode_snapshot(self.sequence, *hard_state, membership, self.unapplied.iter(), image);
+        let content =
+            encode_snapshot(self.journal.durable_sequence(), *hard_state, membership, self.unapplied.iter(), image);
+
+        self.has_uncovered_writes = false;
+        self.is_backup_due = false;
+        self.backup_at = None;
+        self.backup_delay = Micros::from_secs(content.len() as u64 / BACKUP_RATE).max(BACKUP_DELAY_MIN);
 
         self.generation += 1;
         self.is_snapshot_requested = false;
@@ -585,7 +619,7 @@ impl MetadataLog {
             content,
         };
         let stage = SnapshotStage::Waiting { until: Some(Instant::ZERO) };
-        self.snapshot = Some(SnapshotInFlight { stage, slot, meta, is_install });
+        self.snapshot = Some(SnapshotInFlight { stage, slot, meta, is_install, compacts });
     }
 
     fn poll_snapshot(&mut self, now: Now, actions: &mut Vec<Action>) {
@@ -659,7 +693,7 @@ impl MetadataLog {
             Ok(_) => {
                 self.journal.set_checkpoint_generation(self.generation);
                 self.journal.release(snapshot.slot.first_ordinal);
-                if !snapshot.is_install {
+                if snapshot.compacts {
                     self.quorum.compact(snapshot.meta);
                 }
             }
@@ -696,6 +730,10 @@ impl MetadataLog {
 
     /// Closes the journal for a clean shutdown. Call repeatedly until it returns true.
     pub(crate) fn close(&mut self, now: Now, actions: &mut Vec<Action>) -> bool {
+        if self.needs_backup() {
+            self.is_backup_due = true;
+            self.poll(now, actions);
+        }
         self.is_idle() && self.journal.close(now.monotonic, self.image.offset().0, &mut self.ids, actions)
     }
 
@@ -706,6 +744,6 @@ impl MetadataLog {
             SnapshotStage::Waiting { until } => Some(until.unwrap_or(Instant::ZERO)),
             SnapshotStage::Writing { .. } => None,
         });
-        Instant::earliest([self.journal.next_deadline(), retry])
+        Instant::earliest([self.journal.next_deadline(), retry, self.backup_at])
     }
 }

@@ -19,7 +19,7 @@ use corelog_metadata::ids::{BrokerId, MetadataOffset};
 use corelog_metadata::quorum::{HardState, LogEntry, Membership, Role, SnapshotMeta};
 use corelog_metadata::{MetadataImage, snapshot};
 use corelog_storage::ab_file::Slot;
-use corelog_storage::journal::{EntryHeader, EntryKind};
+use corelog_storage::journal::{Corruption, EntryHeader, EntryKind};
 use corelog_storage::recovery::run_chain;
 use corelog_storage::superblock::Contents;
 
@@ -138,6 +138,16 @@ impl RecoveredLog {
             other => return Err(MetadataError::UnexpectedEntry(other)),
         }
         Ok(())
+    }
+
+    /// Returns whether `corruption` has hit no entry, or only those that the snapshot includes.
+    pub fn is_unaffected_by(&self, corruption: &Corruption) -> bool {
+        if corruption.complete {
+            return corruption.lost.iter().all(|entry| (entry.incarnation, entry.sequence) <= self.covered);
+        }
+
+        // A later incarnation assigns a sequence again only after its commit was lost.
+        !corruption.sequences.is_empty() && corruption.sequences.end - 1 <= self.covered.1
     }
 
     pub(super) fn snapshot_meta(&self) -> Option<SnapshotMeta> {

@@ -99,6 +99,33 @@ impl Plan {
         plan
     }
 
+    /// Returns the plan of [`super::Scenario::CorruptJournals`].
+    pub(super) fn corrupt_journals(seed: u64) -> Self {
+        let mut random = Random::for_stream(seed, 0);
+        let mut plan = Self::with_nodes(seed, &mut random, &[Roles::Both; 3]);
+        for node in &mut plan.nodes {
+            node.disk_slowdown = ("", 1);
+        }
+        plan.length = ms(7_000);
+
+        let topic = topic("plain", 2, &[]);
+        plan.topics = vec![topic.clone()];
+        let mut clients = plan.configure_transactions(&mut random, ms(60));
+        clients.push(producer(&topic, 50, true));
+        clients.push(ClientPlan::Operator(vec![Operation::ElectPreferred], None, ms(1_000)));
+
+        let at = ms(random.within(&(1_500..3_000)) as u64);
+        let mut faults = Vec::new();
+        for node in 0..[1, 3, 2, 3][seed as usize % 4] {
+            let downtime = ms(random.within(&(10..900)) as u64);
+            faults.push((at, Target::Node(node), Fault::ChangeDisk(DiskChange::FlipBits, downtime)));
+        }
+        let target = *random.one_of(&[Target::Controller, Target::Leader]);
+        faults.push((ms(6_500), target, Fault::ChangeDisk(DiskChange::CorruptMetadata, ms(100))));
+        plan.set_workload(clients, faults);
+        plan
+    }
+
     /// Returns the plan of [`super::Scenario::LossyDisks`].
     pub(super) fn lossy_disks(seed: u64) -> Self {
         let mut random = Random::for_stream(seed, 0);

@@ -41,6 +41,8 @@ pub enum Scenario {
     OverlappingFaults,
     /// The disks of some or all replicas lose records, on a cluster with random faults
     LossyDisks,
+    /// Up to all journals lose different batches of transactional and compacted topics, metadata logs are corrupted, and nothing is lost
+    CorruptJournals,
     /// The nodes are restarted one after another
     RollingRestart,
     /// A compacted partition is copied to a new leader while its old leader is away
@@ -139,6 +141,7 @@ impl Scenario {
             | Self::ForcedQuorum
             | Self::OverlappingFaults
             | Self::LossyDisks
+            | Self::CorruptJournals
             | Self::Transactions
             | Self::ConsumerGroups
             | Self::StreamsGroups
@@ -254,6 +257,7 @@ impl Plan {
                 Scenario::ForcedQuorum => Self::forced_quorum(seed),
                 Scenario::OverlappingFaults => Self::overlapping_faults(seed),
                 Scenario::LossyDisks => Self::lossy_disks(seed),
+                Scenario::CorruptJournals => Self::corrupt_journals(seed),
                 Scenario::LimitedDisk => Self::limited_disk(seed),
                 Scenario::LogDirs => Self::log_dirs(seed),
                 Scenario::StreamsGroups => Self::dense_streams_groups(seed),
@@ -289,10 +293,11 @@ impl Plan {
             }
             _ => &[("min.insync.replicas", "1")],
         };
+        let keyed = topic("keyed", 1, &[("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.1")]);
         let topic = topic("plain", 3, configs);
         let operator = ClientPlan::Operator(vec![Operation::ElectPreferred], None, ms(2_000));
         let reader = ClientPlan::Reader(topic.rules.name.clone());
-        let clients = vec![
+        let mut clients = vec![
             ClientPlan::Observer,
             producer(&topic, 50, true),
             producer(&topic, 100, false),
@@ -302,6 +307,10 @@ impl Plan {
         ];
         let last_ms = faults.iter().map(|(at, ..)| *at).max().unwrap_or(0);
         plan.topics = vec![topic];
+        if scenario == Scenario::AllReplicasCorrupt {
+            clients.extend([producer(&keyed, 100, true), ClientPlan::Reader(keyed.rules.name.clone())]);
+            plan.topics.push(keyed);
+        }
         plan.length = ms(last_ms + 4_500);
         plan.scenario = Some(scenario);
         plan.request_timeout = ms(2_000);

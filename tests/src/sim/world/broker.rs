@@ -77,6 +77,14 @@ impl World {
         }
         match result {
             Ok((shards, report)) => self.launch_process(node, disk, shards, report),
+            Err(error)
+                if error.kind == StartErrorKind::CorruptMetadata
+                    && self.plan.scenario == Some(Scenario::CorruptJournals) =>
+            {
+                self.nodes[node].disk = Some(disk.kill(seed));
+                self.replace_metadata_log(node);
+                self.schedule_in(RESTART_DELAY_US, SimEvent::Start { node });
+            }
             Err(error) => self.handle_start_error(node, disk, &error),
         }
     }

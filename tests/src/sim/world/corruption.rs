@@ -15,8 +15,17 @@ use super::World;
 use super::cluster::TARGET_TOPIC;
 
 impl World {
-    fn target_log(&self, node: usize) -> Option<&PartitionLog> {
-        let topic = self.history.metadata.topic_by_name(TARGET_TOPIC)?;
+    /// Returns the topics whose first partition is damaged.
+    fn target_topics(&self) -> &'static [&'static str] {
+        if self.plan.scenario == Some(Scenario::AllReplicasCorrupt) {
+            &[TARGET_TOPIC, "keyed"]
+        } else {
+            &[TARGET_TOPIC]
+        }
+    }
+
+    fn target_log(&self, node: usize, topic: &str) -> Option<&PartitionLog> {
+        let topic = self.history.metadata.topic_by_name(topic)?;
         let mut logs = self.nodes[node].process.as_ref()?.shards().flat_map(|shard| shard.logs().iter());
         logs.find(|log| (log.topic_id(), log.index()) == (topic.id(), 0))
     }
@@ -29,10 +38,16 @@ impl World {
             .unwrap_or_default()
     }
 
-    /// Damages a sealed segment of the target partition that all replicas have, unless that would destroy the last copy of a batch.
+    /// Damages a sealed segment of each target partition that all replicas have, unless that would destroy the last copy of a batch.
     pub(super) fn corrupt_segment(&mut self, node: usize) {
+        for topic in self.target_topics() {
+            self.corrupt_segment_of(node, topic);
+        }
+    }
+
+    fn corrupt_segment_of(&mut self, node: usize, name: &str) {
         let choices = [(); 4].map(|()| self.random.below(1 << 30));
-        let Some(log) = self.target_log(node) else { return };
+        let Some(log) = self.target_log(node, name) else { return };
         let topic = self.history.metadata.topic_by_id(log.topic_id()).expect("the log was found by its topic");
         let replicated = self.checker.replicated(topic.id(), &topic.partitions()[0]);
 
@@ -54,14 +69,16 @@ impl World {
             0 if size_of(&batches) == old.len() => new.truncate(at),
             1 | 2 => new[at..size_of(&batches).min(at + 512)].fill(0xa5),
             // Only the neighbours reveal a wrong base offset, and gaps can hide it.
-            3 | 4 if segment.cleaned == 0 => new[start + choices[2] % HEADER_LEN] ^= 1 << (choices[3] / 8 % 8),
+            3 | 4 if segment.cleaned == 0 && !segment.has_gaps => {
+                new[start + choices[2] % HEADER_LEN] ^= 1 << (choices[3] / 8 % 8)
+            }
             _ => new[at.max(start + size_of_val(&segment.base_offset))] ^= 1,
         }
 
         let mut position = 0;
         for batch in &batches {
             let is_hit = new.get(position..position + batch.size()) != Some(batch.as_bytes());
-            let has_copy = |other| other != node && self.has_intact_copy(other, batch);
+            let has_copy = |other| other != node && self.has_intact_copy(other, name, batch);
             if is_hit && !self.history.corrupt_segments.is_empty() && !(0..self.nodes.len()).any(has_copy) {
                 return;
             }
@@ -77,8 +94,13 @@ impl World {
         self.history.corrupt_segments.push((BrokerId(node as i32), path));
     }
 
-    fn has_intact_copy(&self, node: usize, batch: &RecordBatch<'_>) -> bool {
-        let Some(log) = self.target_log(node) else { return false };
+    fn has_intact_copy(&self, node: usize, name: &str, batch: &RecordBatch<'_>) -> bool {
+        let Some(log) = self.target_log(node, name) else { return false };
+        if log.config().cleanup_policy.compact {
+            // The copy may lack the batch, and must then prove that no other one takes its place.
+            return sealed(log).all(|it| is_intact(log, it, &self.segment_bytes(node, log, it)));
+        }
+
         let bytes = self.segment_bytes(node, log, &log.segments()[log.segment_of(Offset(batch.base_offset()))]);
         batches_of(&bytes).iter().any(|other| other.as_bytes() == batch.as_bytes())
     }
@@ -91,8 +113,14 @@ impl World {
             return Some("a corrupt replica waits for its repair".to_owned());
         }
 
-        let partition = &image.topic_by_name(TARGET_TOPIC)?.partitions()[0];
-        if self.plan.scenario == Some(Scenario::AllReplicasCorrupt) && !partition.assigned.is_empty() {
+        self.target_topics().iter().find_map(|name| self.unrepaired_segment(name))
+    }
+
+    fn unrepaired_segment(&self, name: &str) -> Option<String> {
+        let partition = &self.history.metadata.topic_by_name(name)?.partitions()[0];
+        if matches!(self.plan.scenario, Some(Scenario::AllReplicasCorrupt | Scenario::CorruptJournals))
+            && !partition.assigned.is_empty()
+        {
             return Some("a whole replica was fetched again".to_owned());
         }
 
@@ -100,7 +128,7 @@ impl World {
         let is_scrubbed =
             |node: &usize| self.nodes[*node].config.scrub.interval_ms <= 1_000 && partition.replicas.len() > 1;
         (0..self.nodes.len()).filter(is_damaged).filter(is_scrubbed).find_map(|node| {
-            let log = self.target_log(node)?;
+            let log = self.target_log(node, name)?;
             let segment = sealed(log).find(|it| !is_intact(log, it, &self.segment_bytes(node, log, it)))?;
             Some(format!("{} of node {node} is still corrupt", log.segment_path(segment.base_offset)))
         })
@@ -112,15 +140,21 @@ fn sealed(log: &PartitionLog) -> impl Iterator<Item = &Segment> {
     log.segments().iter().filter(is_sealed).filter(|it| it.len > 0 && it.base_offset >= log.log_start())
 }
 
-/// Returns whether `bytes` have a valid batch for every offset of `segment`.
+/// Returns whether `bytes` have a valid batch for every offset of `segment` that compaction has left.
 fn is_intact(log: &PartitionLog, segment: &Segment, bytes: &[u8]) -> bool {
     let mut next = segment.base_offset;
+    let mut len = 0;
+    let is_compacted = log.config().cleanup_policy.compact;
     for batch in batches_of(bytes) {
+        if is_compacted {
+            next = next.max(Offset(batch.base_offset()));
+        }
+        len += batch.size() as u64;
         let has_epoch = log.epochs().epoch_at(next).is_some_and(|it| it.0 == batch.partition_leader_epoch());
         if batch.base_offset() != next.0 || !has_epoch || !batch.has_valid_crc() {
             return false;
         }
         next = Offset(batch.next_offset());
     }
-    next == segment.next_offset
+    if is_compacted { len == segment.len && next <= segment.next_offset } else { next == segment.next_offset }
 }

@@ -170,7 +170,7 @@ impl World {
         self.deliver(node, core, Event::PeerConnected { connection, attempt: None, peer });
     }
 
-    fn identity(&self, node: usize) -> PeerIdentity {
+    pub(super) fn identity(&self, node: usize) -> PeerIdentity {
         let directory_id = DirectoryId(self.directory_id(node));
         PeerIdentity { node: BrokerId(node as i32), directory_id, version: PEER_VERSION_MAX, is_inter_broker: false }
     }

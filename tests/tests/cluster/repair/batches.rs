@@ -164,7 +164,6 @@ fn replicas_with_corrupt_journals_fill_their_gaps_from_each_other() {
     }
 
     restart_together(&mut cluster, &replicas);
-    corelog(cluster.node(1), "cluster elect-leaders --unclean --yes");
     let mut client = client_of(&cluster, 1);
     client.wait_in_sync("t", 3);
     assert!(client.read("t", 0, 20) == expected);
@@ -172,19 +171,41 @@ fn replicas_with_corrupt_journals_fill_their_gaps_from_each_other() {
 
 #[test]
 #[ignore = "full tier"]
+fn record_that_all_journals_have_lost_is_reported_and_given_up() {
+    let (mut cluster, replicas) = start(3, 3, 3);
+    let mut expected = produce_singly(&cluster, replicas[0]);
+    kill_all(&mut cluster);
+    let lost = expected.remove(7);
+    for id in cluster.ids() {
+        flip_bit(cluster.node(id), &lost);
+    }
+
+    restart_together(&mut cluster, &replicas);
+    let node = cluster.node(1);
+    wait_until("health names the offset", || corelog(node, "cluster health").contains("offsets 7 to 7 of t-0"));
+    corelog(node, "cluster give-up t --execute");
+    client_of(&cluster, 1).wait_in_sync("t", 3);
+    assert!(corelog(node, "consume t --exit").lines().eq(&expected));
+    wait_until("the cluster is healthy", || corelog(node, "cluster health").starts_with("healthy"));
+}
+
+#[test]
+#[ignore = "full tier"]
 fn corrupt_replica_keeps_the_records_that_its_leader_has_lost() {
-    let (mut cluster, replicas) = start(3, 2, 2);
-    let [leader, late] = replicas[..] else { panic!("{replicas:?}") };
+    let (mut cluster, replicas) = start(3, 3, 2);
+    let [leader, follower, late] = replicas[..] else { panic!("{replicas:?}") };
     let expected = produce_singly(&cluster, leader);
     kill_all(&mut cluster);
     flip_bit(cluster.node(leader), &expected[5]);
     flip_bit(cluster.node(late), &expected[10]);
+    fs::remove_dir_all(cluster.node(follower).data_dir().join("shard-0")).unwrap();
 
     let early: Vec<_> = cluster.ids().into_iter().filter(|id| *id != late).collect();
     restart_together(&mut cluster, &early);
     client_of(&cluster, leader).wait_for_partitions("t", |it| it.leader.is_none());
     corelog(cluster.node(leader), "cluster elect-leaders --unclean --yes");
     assert_eq!(corelog(cluster.node(leader), "consume t --exit").lines().count(), 19);
+    client_of(&cluster, leader).wait_for_partitions("t", |it| it.isr.len() == 2);
 
     cluster.restart(late);
     let remedy = "cluster elect-leaders --unclean --topic t:0";
@@ -192,8 +213,12 @@ fn corrupt_replica_keeps_the_records_that_its_leader_has_lost() {
     corelog(cluster.node(late), &format!("{remedy} --yes"));
     assert!(client_of(&cluster, late).read("t", 0, 20) == expected);
 
-    // The former leader gets the record too.
-    wait_until("the gap is filled", || cluster.node(leader).stderr().contains("repaired topics/t-0"));
+    // The former leader gets the record too, and so does the follower that has copied its gap.
+    client_of(&cluster, late).wait_in_sync("t", 3);
+    for id in [leader, follower] {
+        assert!(cluster.node_mut(id).stop().success());
+        assert!(String::from_utf8_lossy(&fs::read(segment(cluster.node(id))).unwrap()).contains(&expected[5]));
+    }
 }
 
 #[test]

@@ -439,6 +439,11 @@ fn checkpoint_bit_flips_are_reported_or_harmless() {
             for path in &slots {
                 both = flip(&both, path, 8 * 60);
             }
+            assert_eq!(recover_or_fail(&both, &model, "one block of both copies"), None, "parity restores it");
+
+            for path in &slots {
+                both.corrupt(path, |bytes| bytes.iter_mut().skip(4_096).for_each(|byte| *byte ^= 0x55));
+            }
             let message = recover_or_fail(&both, &model, "both copies").expect("startup fails without a valid slot");
             assert!(slots.iter().all(|path| message.contains(path)), "{message}");
             // A missing slot looks like one that was never written.

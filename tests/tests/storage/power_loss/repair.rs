@@ -6,10 +6,11 @@ use corelog_base::types::{LeaderEpoch, Micros, Offset};
 use corelog_storage::compaction::repair::{
     Excerpt, Patch, PatchKind, RepairEvent, RepairOutcome, RepairRequest, Unusable, Wanted,
 };
+use corelog_storage::log::producer_state::{BatchKind, Producer, ProducerBatch};
 use corelog_storage::{PartitionId, Reserve};
 use corelog_tests::harness::by_tier;
 use corelog_tests::sim::disk::{Fault, StepKind};
-use corelog_wire::record_batch::{BatchBuilder, HEADER_LEN, NewRecord};
+use corelog_wire::record_batch::{BatchBuilder, ControlType, HEADER_LEN, NewRecord, batches, end_transaction_marker};
 
 use super::store::{Store, parse};
 
@@ -22,6 +23,7 @@ const COUNT: i64 = 20;
 struct Case {
     store: Store,
     batches: Vec<Vec<u8>>,
+    request: RepairRequest,
 }
 
 fn batch(offset: i64, timestamp: i64, value: &[u8]) -> Vec<u8> {
@@ -46,7 +48,7 @@ impl Case {
             store.logs.append_as_follower(store.now, ID, &parse(bytes), Reserve::Denied).unwrap();
         }
 
-        let mut case = Self { store, batches };
+        let mut case = Self { store, batches, request: REQUEST };
         assert_eq!(case.repair(0..0, &PatchKind::Missing), (RepairOutcome::Intact, vec![]));
         case.store = case.store.reopen(case.store.disk.restart(0)).unwrap();
         case
@@ -65,7 +67,7 @@ impl Case {
         let store = &mut self.store;
         store.expects_corruption = true;
         for _ in 0..10 {
-            if store.logs.begin_repair(store.now, REQUEST, &mut store.actions) {
+            if store.logs.begin_repair(store.now, self.request, &mut store.actions) {
                 return;
             }
             store.run_until_idle();
@@ -222,7 +224,8 @@ fn crash_at_any_step_leaves_the_old_or_the_new_segment() {
             case.store.step();
             let event = case.store.logs.poll_repair();
             for seed in 0..by_tier(1, 2, 20) {
-                let mut crashed = Case { store: case.store.crash(100 * step + seed), batches: case.batches.clone() };
+                let mut crashed =
+                    Case { store: case.store.crash(100 * step + seed), batches: case.batches.clone(), ..case };
                 assert!(!crashed.store.disk.paths().iter().any(|path| path.ends_with(".cleaned")), "step {step}");
                 let unreadable = crashed.unreadable();
                 let may_be_old = !matches!(event, Some(RepairEvent::Ended(_)));
@@ -291,4 +294,138 @@ fn superseded_records_of_a_copy_are_compacted_again() {
     case.store = case.store.crash(1);
     case.compact();
     assert!(case.store.read_all(ID) == case.batches[12..].concat());
+}
+
+/// One batch for each word: transactional records, commit, abort or idempotent records, and the producer.
+const TRANSACTIONS: &str = "t1 t2 c1 t1 a2 i4 t2 a1 t3 c2 t1 c3 a3 t2 a2 i4 i5";
+
+impl Case {
+    /// Journals [`TRANSACTIONS`], each batch in a commit of its own.
+    fn with_transactions(segment_bytes: u64) -> Self {
+        let mut store = Store::new(0, segment_bytes);
+        let timestamp = store.now.wall_ms;
+        let mut batches = Vec::new();
+        for (word, offset) in TRANSACTIONS.split(' ').zip(0_i64..) {
+            let (kind, producer) = word.split_at(1);
+            let producer = producer.parse().unwrap();
+            let mut bytes = match kind {
+                "c" => end_transaction_marker(ControlType::Commit, producer, 0, 0, timestamp),
+                "a" => end_transaction_marker(ControlType::Abort, producer, 0, 0, timestamp),
+                _ => {
+                    let mut builder =
+                        BatchBuilder::new().producer(producer, 0, offset as i32).transactional(kind == "t");
+                    builder.append(&NewRecord { timestamp, key: None, value: Some(&[7; 1_200]), headers: &[] });
+                    builder.build()
+                }
+            };
+            bytes[..8].copy_from_slice(&offset.to_be_bytes());
+            bytes[12..16].fill(0);
+            store.logs.append_as_follower(store.now, ID, &parse(&bytes), Reserve::Denied).unwrap();
+            store.run_until_idle();
+            batches.push(bytes);
+        }
+        Self { store, batches, request: REQUEST }
+    }
+
+    /// Corrupts the batch at `offset` in all files whose path contains `part`.
+    fn corrupt_batch(&mut self, part: &str, offset: i64) {
+        let batch = &self.batches[offset as usize];
+        for path in self.store.disk.paths().iter().filter(|path| path.contains(part)) {
+            self.store.disk.corrupt(path, |bytes| {
+                if let Some(at) = bytes.windows(batch.len()).position(|window| window == batch) {
+                    bytes[at + HEADER_LEN] ^= 1;
+                }
+            });
+        }
+    }
+
+    fn select_segment(&mut self, offset: i64) {
+        let log = self.store.logs.partition(ID);
+        self.request.segment = log.segments()[log.segment_of(Offset(offset))].base_offset;
+    }
+}
+
+/// Describes the producers of a log, and the aborted transactions that a consumer gets at each offset.
+fn derived_state(store: &mut Store) -> Vec<String> {
+    let log = store.logs.partition(ID);
+    let describe = |(id, it): (i64, &Producer)| format!("{id} {:?} {:?}", it.transaction_first_offset, it.batches);
+    let mut state: Vec<_> = log.producers().iter().map(describe).collect();
+    for offset in (0..log.last_stable_offset(log.log_end()).0).map(Offset) {
+        state.push(format!("{:?}", store.read_committed(ID, offset, offset + 1).1));
+    }
+    state
+}
+
+#[test]
+fn producers_and_transactions_include_a_filled_gap_after_a_crash_at_any_step() {
+    for lost in 1..16 {
+        let mut case = Case::with_transactions(4_096);
+        let expected = derived_state(&mut case.store);
+        case.corrupt_batch("shard-0/journal", lost);
+        case.store = case.store.reopen_accepting_loss(case.store.disk.restart(0));
+        case.store.logs.request_checkpoint();
+
+        case.select_segment(lost - 1);
+        case.request.fills_gap = true;
+        assert_eq!(case.repair(0..0, &PatchKind::Missing), (RepairOutcome::Rewritten, vec![lost]));
+
+        let mut store = case.store;
+        store.logs.rebuild(ID, &mut store.actions).unwrap();
+        for step in 0.. {
+            if step % by_tier(15, 15, 1) == lost % by_tier(15, 15, 1) {
+                let mut crashed = store.crash(step as u64);
+                if crashed.logs.partition(ID).needs_rebuild() {
+                    crashed.logs.rebuild(ID, &mut crashed.actions).unwrap();
+                    crashed.run_until_idle();
+                }
+                assert_eq!(derived_state(&mut crashed), expected, "offset {lost}, step {step}");
+            }
+            if !store.step() {
+                break;
+            }
+        }
+        assert!(!store.logs.partition(ID).needs_rebuild());
+        assert_eq!(derived_state(&mut store), expected, "offset {lost}");
+    }
+}
+
+/// Returns the offset of each transactional batch, and whether its producer's next marker commits it.
+fn outcomes(log: &[u8]) -> Vec<(i64, Option<bool>)> {
+    let all: Vec<_> =
+        batches(log).flatten().filter_map(|it| Some((it.base_offset(), ProducerBatch::of(&it)?))).collect();
+    let mut outcomes = Vec::new();
+    for (at, (offset, batch)) in all.iter().enumerate().filter(|(_, (_, it))| it.kind == BatchKind::Transactional) {
+        let outcome = all[at..].iter().find_map(|(_, later)| match later.kind {
+            BatchKind::Marker { is_commit, .. } if later.producer_id == batch.producer_id => Some(is_commit),
+            _ => None,
+        });
+        outcomes.push((*offset, outcome));
+    }
+    outcomes
+}
+
+#[test]
+fn transactions_keep_their_outcomes_when_markers_are_given_up() {
+    for (segment_bytes, count) in [(4_096, 1), (1 << 20, 1), (1 << 20, 3)] {
+        let mut intact = Case::with_transactions(segment_bytes);
+        intact.select_segment(16);
+        assert_eq!(intact.repair(0..0, &PatchKind::Missing).0, RepairOutcome::Intact);
+
+        for lost in (0..15).map(|first| first..first + count) {
+            let store = intact.store.reopen(intact.store.disk.restart(0)).unwrap();
+            let mut case = Case { store, batches: intact.batches.clone(), request: REQUEST };
+            for offset in lost.clone() {
+                case.corrupt_batch(".log", offset);
+            }
+            let mut config = case.store.logs.partition(ID).config().clone();
+            config.lost_offsets.push((0, lost.clone()));
+            case.store.logs.reconfigure(ID, config);
+
+            case.select_segment(lost.start);
+            assert_eq!(case.repair(lost.clone(), &PatchKind::GivenUp).0, RepairOutcome::Rewritten);
+            let mut expected = outcomes(&case.batches.concat());
+            expected.retain(|(offset, _)| !lost.contains(offset));
+            assert_eq!(outcomes(&case.store.read_all(ID)), expected, "{lost:?} in segments of {segment_bytes} bytes");
+        }
+    }
 }

@@ -99,8 +99,8 @@ impl Wanted {
         bytes.clamp(1, EXCERPT_BYTES_MAX.into()) as u32
     }
 
-    /// Takes as much of `excerpt` as belongs into the hole. `is_last_resort` prefers an inexact state of compaction or of
-    /// idempotent producers to the loss of the records.
+    /// Takes as much of `excerpt` as belongs into the hole. `is_last_resort` prefers an inexact state of compaction to the
+    /// loss of the records.
     ///
     /// # Errors
     /// Not even the first offset is covered.
@@ -132,11 +132,6 @@ impl Wanted {
 
         let batches = &batches[..count];
         let has_transactions = batches.iter().any(|batch| batch.attributes().is_transactional());
-
-        // The log's producer state and transaction indexes were built without the batches of a gap.
-        if self.is_gap() && (has_transactions || !(is_last_resort || batches.iter().all(|it| is_outdated(log, it)))) {
-            return Err(Unusable::Incompatible);
-        }
 
         // An expired tombstone or marker is gone from one log, while the other may have the records that it applies to.
         let state = &log.compaction;
@@ -216,10 +211,4 @@ impl Wanted {
 
 fn is_sparse(segment: &Segment) -> bool {
     segment.cleaned > 0 || segment.has_gaps
-}
-
-/// Returns whether the state of the batch's producer, if it has one, consists of later batches.
-fn is_outdated(log: &PartitionLog, batch: &RecordBatch<'_>) -> bool {
-    let oldest = log.producers.get(batch.producer_id()).and_then(|producer| producer.batches.front());
-    batch.producer_id() < 0 || oldest.is_some_and(|oldest| oldest.last_offset.0 > batch.last_offset())
 }

@@ -17,7 +17,7 @@ pub(super) const CHUNK_BYTES: usize = 512 << 10;
 
 /// The buffered part of a segment file. An unreadable block reads as zeros.
 #[derive(Debug, Default)]
-pub(super) struct Window {
+pub(crate) struct Window {
     /// The position of `data`, a multiple of the block size.
     start: u64,
     data: Vec<u8>,
@@ -30,10 +30,10 @@ pub(super) struct Window {
 }
 
 /// The window lacks bytes of the batch at this position.
-pub(super) struct NeedsRead(pub(super) u64);
+pub(crate) struct NeedsRead(pub(crate) u64);
 
 impl Window {
-    pub(super) fn new(segment: &Segment) -> Self {
+    pub(crate) fn new(segment: &Segment) -> Self {
         Self { end: segment.len, ..Self::default() }
     }
 
@@ -42,7 +42,7 @@ impl Window {
     }
 
     /// Returns the unverified batch at `position`, unless it is malformed.
-    pub(super) fn batch_at(&self, log: &PartitionLog, position: u64) -> Result<Option<RecordBatch<'_>>, NeedsRead> {
+    pub(crate) fn batch_at(&self, log: &PartitionLog, position: u64) -> Result<Option<RecordBatch<'_>>, NeedsRead> {
         let fits = |size: usize| position + size as u64 <= self.end && size <= log.config.stored_batch_bytes_max();
         let bytes = self.bytes_at(position);
         match RecordBatch::split_from(bytes) {
@@ -53,7 +53,7 @@ impl Window {
     }
 
     /// Drops the bytes before `position`, and returns the steps that read further ones.
-    pub(super) fn read_steps(
+    pub(crate) fn read_steps(
         &mut self,
         log: &PartitionLog,
         segment: Offset,
@@ -76,7 +76,7 @@ impl Window {
 
     /// # Errors
     /// The read has failed for a reason other than the file's contents.
-    pub(super) fn handle_read(&mut self, result: IoResult, block: usize) -> Result<(), IoError> {
+    pub(crate) fn handle_read(&mut self, result: IoResult, block: usize) -> Result<(), IoError> {
         let offset = self.start + self.data.len() as u64;
         match result {
             Ok(mut read) => {

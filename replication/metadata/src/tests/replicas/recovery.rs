@@ -11,7 +11,7 @@ fn after_outage(replicas: &[i32], min_isr: usize) -> Cluster {
 }
 
 fn log(start: i64, end: i64, last_epoch: i32) -> LogRange {
-    LogRange { start, end, last_epoch: LeaderEpoch(last_epoch) }
+    LogRange { start, end, last_epoch: LeaderEpoch(last_epoch), ..LogRange::EMPTY }
 }
 
 impl Cluster {
@@ -154,5 +154,30 @@ fn only_the_current_process_ends_a_repair() {
         }]);
         assert_eq!(numbers(&cluster.partitions()[0].recovery.corrupt), corrupt);
         assert_eq!((numbers(&cluster.partitions()[0].isr), cluster.assigned_at(2)), (vec![1], 0));
+    }
+}
+
+#[test]
+fn corrupt_replica_leads_once_it_has_every_known_record() {
+    let whole = LogRange { former_end: 20, ..log(0, 20, 0) };
+    let with_gaps = LogRange { has_gaps: true, ..whole };
+    let shortened = LogRange { end: 19, ..whole };
+    for (logs, leader) in [
+        ([with_gaps, whole], Some(2)),
+        ([whole, shortened], Some(1)),
+        ([with_gaps, with_gaps], None),
+        ([shortened, shortened], None),
+        ([shortened, with_gaps], None),
+        ([whole, LogRange::EMPTY], None),
+    ] {
+        let mut cluster = after_outage(&[1, 2], 1);
+        for id in [1, 2] {
+            cluster.restart(id, PreviousShutdown::DataLoss);
+        }
+        for (id, log) in (1..).zip(logs) {
+            assert_eq!(cluster.partitions()[0].leader, None);
+            cluster.report(id, log, true);
+        }
+        assert_eq!(cluster.partitions()[0].leader, leader.map(BrokerId), "{logs:?}");
     }
 }

@@ -740,7 +740,7 @@ fn fixture_store() -> Store {
 
 #[test]
 fn fixture_with_a_backlog_opens() {
-    const FIXTURE: &str = "v5-backlog";
+    const FIXTURE: &str = "v6-backlog";
 
     let mut store = fixture_store();
     for _ in 0..2 {
@@ -751,13 +751,9 @@ fn fixture_with_a_backlog_opens() {
     }
     store.commit(0, 1);
 
-    // The rest of these files is preallocated space.
-    for path in ["metadata/snapshot-a", "metadata/snapshot-b"] {
-        store.disk.corrupt(path, |bytes| bytes.truncate(BLOCK));
-    }
     formats::save_if_requested(&store.disk, FIXTURE);
 
-    for disk in [store.disk.kill(0), formats::load_fixture(FIXTURE)] {
+    for disk in [store.disk.kill(0), formats::load_fixture(FIXTURE), formats::load_fixture("v5-backlog")] {
         let mut store = store.reopen(disk).unwrap();
         assert!(store.recovery_events.contains(&RecoveryEvent::Backlog));
         assert_eq!(store.offsets(0), [0, 1, 2, 3, 4, 5, 6]);
