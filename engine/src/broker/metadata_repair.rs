@@ -44,11 +44,12 @@ fn fetch_and_install(
     let mut ids = Ids::new();
     let mut superblock = Superblock::read(&mut disk, &mut ids)?.ok_or("the superblock is missing")?;
     let directory = DirectoryId(superblock.contents().directory_id);
+    let applied = log_copy::last_applied(&mut disk, &superblock, config, &mut ids);
 
     let started = Instant::now();
     let mut log_at = started + RETRY_DELAY;
     let log = loop {
-        match ask_all(peers, cluster).verified(BrokerId(config.node_id), directory) {
+        match ask_all(peers, cluster).verified(BrokerId(config.node_id), directory, applied) {
             Ok(log) => break log,
             Err(reason @ (CopyError::NoController | CopyError::Unconfirmed(_))) if started.elapsed() < WAIT_MAX => {
                 if Instant::now() >= log_at {

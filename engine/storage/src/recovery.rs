@@ -45,6 +45,7 @@ pub use event::RecoveryEvent;
 pub use import::import;
 pub use recovery_point::RecoveryPoint;
 use repair::{RepairPolicy, Scope};
+pub use shard_files::geometry;
 
 use crate::journal::archive::Archive;
 use crate::repair_marker;

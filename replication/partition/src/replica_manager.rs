@@ -407,7 +407,7 @@ impl Replicas {
             self.resubmit_at = Some(Instant::ZERO);
             return;
         }
-        if repair.source.is_some() || !cx.logs.exists(id) {
+        if repair.source.is_some() || !cx.logs.exists(id) || broker.0 == cx.config.node_id {
             return;
         }
 
@@ -819,6 +819,7 @@ impl Replicas {
                     drop(self.corrupt.remove(&id))
                 }
                 None if conclusion == Conclusion::NeedsReset => self.report_corruption(id),
+                None if conclusion == Conclusion::Repaired => self.verify_replicas(cx, id),
                 Some(_) | None => {}
             }
 
@@ -827,6 +828,14 @@ impl Replicas {
                 self.reconcile_key(cx, topic_id, index);
             }
         }
+    }
+
+    /// Has all in-sync replicas of a partition verified now. Corruption is seldom alone, and the next scrub may be days away.
+    fn verify_replicas(&mut self, cx: &ReplicaContext<'_>, id: PartitionId) {
+        let log = cx.logs.partition(id);
+        let Some(state) = cx.image.partition(log.topic_id(), PartitionIndex(log.index())) else { return };
+        self.unsent_checks
+            .extend(state.isr.iter().map(|broker| (id, *broker, Call::CheckReplica { broker: broker.0 })));
     }
 
     /// Adds an offline replica for a log. The high watermark of a sole replica is its durable end.

@@ -187,7 +187,7 @@ pub enum DiskChange {
     FlipBit(usize),
     /// A bit flips in the journal for each partition, in a committed batch that stays intact on the other replicas.
     FlipBits,
-    /// A block of each file of the metadata journal is lost.
+    /// The last commit of the metadata journal that is known to be durable loses a block.
     CorruptMetadata,
     /// The shards return to the state of [`Fault::SnapshotDisk`].
     Restore,

@@ -52,7 +52,7 @@ pub(super) struct RecoveredShard {
 }
 
 /// Returns the geometry of a journal in this data directory.
-pub(super) fn geometry(
+pub fn geometry(
     superblock: &Superblock,
     kind: JournalKind,
     id: JournalId,

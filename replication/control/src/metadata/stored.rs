@@ -150,6 +150,12 @@ impl RecoveredLog {
         !corruption.sequences.is_empty() && corruption.sequences.end - 1 <= self.covered.1
     }
 
+    /// Returns an upper bound on the terms of the entries up to `offset`, even if some of them are lost.
+    pub(crate) fn term_bound(&self, offset: MetadataOffset) -> Option<u64> {
+        let last = self.entries.last().filter(|entry| entry.offset >= offset);
+        last.map(|entry| entry.term).or(self.hard_state.map(|state| state.term))
+    }
+
     pub(super) fn snapshot_meta(&self) -> Option<SnapshotMeta> {
         if self.image.offset().0 == 0 {
             return None;

@@ -11,12 +11,13 @@ use alloc::string::String;
 use alloc::vec::Vec;
 
 use bytes::Bytes;
-use corelog_base::config::Endpoint;
+use corelog_base::config::{BrokerConfig, Endpoint};
 use corelog_base::ids::Ids;
 use corelog_base::io::{Disk, PeerIdentity, Step};
-use corelog_metadata::ids::{BrokerId, DirectoryId};
-use corelog_metadata::quorum::{Membership, Role};
-use corelog_storage::recovery::run_chain;
+use corelog_metadata::ids::{BrokerId, DirectoryId, MetadataOffset};
+use corelog_metadata::quorum::{Membership, Role, SnapshotMeta};
+use corelog_storage::journal::{Files, JournalId, JournalKind};
+use corelog_storage::recovery::{geometry, run_chain};
 use corelog_storage::superblock::{Superblock, SuperblockError};
 
 use super::protocol::PeerMessage;
@@ -37,13 +38,17 @@ pub struct LogCopy {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum CopyError {
-    #[error("no active controller has sent its log")]
+    #[error(
+        "no active controller has sent its log (if most voters are corrupt or lost, start an intact one with --force-new-quorum)"
+    )]
     NoController,
     #[error("voter {0} has not confirmed the controller's term")]
     Unconfirmed(BrokerId),
     #[error("this data directory is no member of the cluster")]
     NotMember,
-    #[error("the quorum was forced since this node last ran, and may lack its topics")]
+    #[error(
+        "the quorum was forced since this node last ran, and may lack its topics; --accept-loss gives up only those"
+    )]
     Forced,
 }
 
@@ -71,11 +76,16 @@ impl LogCopy {
         true
     }
 
-    /// Returns the log that the data directory `directory` of `node` may [`install`].
+    /// Returns the log that the data directory `directory` of `node` may [`install`]. `applied` is its [`last_applied`] entry.
     ///
     /// # Errors
     /// See [`CopyError`].
-    pub fn verified(&self, node: BrokerId, directory: DirectoryId) -> Result<Bytes, CopyError> {
+    pub fn verified(
+        &self,
+        node: BrokerId,
+        directory: DirectoryId,
+        applied: Option<SnapshotMeta>,
+    ) -> Result<Bytes, CopyError> {
         let (term, content, log) = self.log.as_ref().ok_or(CopyError::NoController)?;
         let is_registered = |id, directory| log.image.nodes().get(&id).is_some_and(|it| it.directory_id == directory);
         for voter in log.last_membership().0.with_role(Role::Voter).filter(|id| *id != node) {
@@ -90,11 +100,41 @@ impl LogCopy {
 
         // Recovery would take the topics of the lost history for deleted ones.
         let registered_at = log.image.brokers().get(&node).map_or(u64::MAX, |broker| broker.epoch.0);
-        if log.image.facts().branch_points.iter().flatten().any(|it| it.is_forced && it.offset.0 >= registered_at) {
+        let points = log.image.facts().branch_points.iter().flatten();
+        let mut forced = points.filter(|it| it.is_forced && it.offset.0 >= registered_at);
+        if forced.any(|point| applied.is_none_or(|it| it.offset > point.offset || it.term > point.term)) {
             return Err(CopyError::Forced);
         }
         Ok(content.clone())
     }
+}
+
+/// Returns the offset of the last entry that a corrupt log has applied, with an upper bound on its term. Returns `None` if the end
+/// of the log is unreadable too.
+pub fn last_applied(
+    disk: &mut dyn Disk,
+    superblock: &Superblock,
+    config: &BrokerConfig,
+    ids: &mut Ids,
+) -> Option<SnapshotMeta> {
+    let (slot, _) = SNAPSHOT.read(disk, DIR, ids).ok()?;
+    let mut log = RecoveredLog::new(slot.as_ref(), Membership::default()).ok()?;
+
+    let geometry = geometry(superblock, JournalKind::Metadata, JournalId::default(), DIR, config);
+    let mut files = Files::open(disk, geometry, ids).ok()?;
+    files.set_expected_count(superblock.contents().metadata_files);
+
+    let mut is_valid = true;
+    let first_ordinal = slot.map_or(1, |slot| slot.first_ordinal.max(1));
+    let journal =
+        files.scan(disk, first_ordinal, &mut |it| is_valid &= log.add_entry(it.header, &it.payload).is_ok()).ok()?;
+
+    // A log without corruption was refused because the shards have applied more.
+    let has_end = !journal.corruption.is_empty()
+        && journal.corruption.iter().all(|it| !it.sequences.is_empty() && it.sequences.end <= journal.end);
+    let offset = MetadataOffset(journal.metadata_offset).max(log.image.offset());
+    journal.close(disk);
+    (is_valid && has_end).then_some(SnapshotMeta { offset, term: log.term_bound(offset)? })
 }
 
 /// Moves the metadata directory aside, and stores `log` in a new one. Returns the new path of the old one.

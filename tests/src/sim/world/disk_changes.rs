@@ -6,6 +6,7 @@ use corelog_base::ids::Ids;
 use corelog_base::io::Disk;
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_shard::recovery::log_copy::{self, LogCopy};
+use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_storage::superblock::Superblock;
 use corelog_wire::record_batch::HEADER_LEN;
 
@@ -44,13 +45,7 @@ impl World {
                     self.corrupt_journal(node, &header, HEADER_LEN);
                 }
             }
-            DiskChange::CorruptMetadata => {
-                let disk = self.nodes[node].disk.as_mut().expect("a node has a disk");
-                let block = disk.block_size();
-                for path in disk.paths().into_iter().filter(|path| path.starts_with("metadata/journal-")) {
-                    disk.corrupt(&path, |bytes| bytes.iter_mut().skip(block).take(block).for_each(|byte| *byte = 0));
-                }
-            }
+            DiskChange::CorruptMetadata => self.corrupt_metadata(node),
             DiskChange::Restore => self.restore_shards(node),
             DiskChange::Unmount => {}
             DiskChange::Mount => {
@@ -98,6 +93,24 @@ impl World {
         headers
     }
 
+    fn corrupt_metadata(&mut self, node: usize) {
+        let disk = self.nodes[node].disk.as_mut().expect("a node has a disk");
+        let block = disk.block_size();
+        let mut commits = Vec::new();
+        for path in disk.paths().into_iter().filter(|path| path.starts_with("metadata/journal-")) {
+            for part in inspect(&disk.bytes(&path).expect("a listed file exists"), block) {
+                if let Part::Commit(at, header) = part {
+                    commits.push((header, path.clone(), at as usize));
+                }
+            }
+        }
+
+        let durable = commits.iter().map(|(header, ..)| header.durable_sequence).max();
+        if let Some((_, path, at)) = commits.iter().find(|(header, ..)| Some(header.sequence) == durable) {
+            disk.corrupt(path, |bytes| bytes[*at..][..block].fill(0));
+        }
+    }
+
     /// Gives a stopped node the quorum's metadata log, if the running nodes confirm it.
     pub(super) fn replace_metadata_log(&mut self, node: usize) {
         let mut copy = LogCopy::default();
@@ -108,11 +121,14 @@ impl World {
         }
 
         let local = self.identity(node);
-        let Ok(log) = copy.verified(local.node, local.directory_id) else { return };
+        let Ok(log) = copy.verified(local.node, local.directory_id, None) else { return };
         let disk = self.nodes[node].disk.as_mut().expect("a node has a disk");
         let mut ids = Ids::new();
         let mut superblock = Superblock::read(disk, &mut ids).ok().flatten().expect("the superblock is intact");
         log_copy::install(disk, &mut superblock, log, &mut ids).expect("the disk is healthy");
+
+        // Recovery numbers its files anew.
+        *disk = disk.kill(self.random.next_u64());
         self.report.increment("metadata log replaced");
     }
 

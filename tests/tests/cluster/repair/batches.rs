@@ -71,6 +71,22 @@ fn replicas_that_are_all_corrupt_repair_each_other() {
 
 #[test]
 #[ignore = "full tier"]
+fn repair_has_the_other_replicas_verified() {
+    let (mut cluster, expected) = stopped_cluster(3, Cluster::small());
+    let original = fs::read(segment(cluster.node(1))).unwrap();
+    for id in cluster.ids() {
+        corrupt(cluster.node(id), &[40 * id as usize]);
+    }
+
+    restart_together(&mut cluster, &[1, 2, 3]);
+    assert!(client_of(&cluster, 1).read("t", 0, 150) == expected);
+    for id in cluster.ids() {
+        wait_until("the replica is intact", || fs::read(segment(cluster.node(id))).unwrap() == original);
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
 fn new_disk_catches_up_from_two_corrupt_replicas() {
     let (mut cluster, expected) = stopped_cluster(3, Cluster::small());
     corrupt(cluster.node(1), &[12]);

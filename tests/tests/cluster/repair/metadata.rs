@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::Path;
 
-use crate::overlapping_faults::{client_of, produce_singly, start};
+use crate::overlapping_faults::{client_of, kill_all, produce_singly, start};
 
 fn corrupt_journal(dir: &Path, change: fn(&mut [u8])) {
     let path = dir.join("journal-0000");
@@ -55,4 +55,36 @@ fn node_waits_for_every_voter_that_it_may_have_voted_for() {
 
     cluster.restart(4);
     cluster.node_mut(5).wait_ready();
+}
+
+#[test]
+#[ignore = "full tier"]
+fn corrupt_majority_takes_the_log_of_a_forced_quorum_unless_it_has_applied_more() {
+    for has_applied_more in [false, true] {
+        let (mut cluster, replicas) = start(3, 1, 1);
+        let id = replicas[0];
+        let intact = id % 3 + 1;
+        let expected = produce_singly(&cluster, id);
+        if has_applied_more {
+            assert!(cluster.node_mut(intact).stop().success());
+            client_of(&cluster, id).create_topic("later", 1, 2);
+            client_of(&cluster, id).wait_in_sync("later", 2);
+            cluster.node_mut(id).kill();
+            cluster.node_mut(intact % 3 + 1).kill();
+        } else {
+            kill_all(&mut cluster);
+        }
+        corrupt_journal(&cluster.node(id).data_dir().join("metadata"), |sector| sector.fill(0));
+
+        cluster.node_mut(intact).change_options(|options| options.argument("--force-new-quorum"));
+        cluster.restart(intact);
+        let address = cluster.address(id);
+        cluster.node_mut(id).respawn(address);
+        if has_applied_more {
+            assert!(cluster.node_mut(id).try_wait_ready().unwrap_err().stderr.contains("the quorum was forced"));
+        } else {
+            cluster.node_mut(id).wait_ready();
+            assert!(client_of(&cluster, id).read("t", 0, 20) == expected);
+        }
+    }
 }
