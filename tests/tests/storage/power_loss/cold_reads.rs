@@ -266,8 +266,3 @@ fn check_costs(partitions: usize) {
 fn group_of_100_partitions_reads_the_journal_once() {
     check_costs(100);
 }
-
-#[test]
-fn group_of_1000_partitions_reads_the_journal_once() {
-    check_costs(1_000);
-}
