@@ -270,7 +270,7 @@ fn power_loss_with_backlog() {
 fn power_loss_with_large_batches() {
     let stride = if env_number("CORELOG_SEEDS").is_some() { 3 } else { by_tier(127, 127, 41) };
     let seed = env_number("CORELOG_SEED").unwrap_or(7);
-    let (world, report) = run_with_crashes(seed, stride, 1 << 20, 25, 250_000);
+    let (world, report) = run_with_crashes(seed, stride, 1 << 20, 32, 250_000);
     println!("script {seed}: {report:?}\n{:?}", world.coverage);
     assert!(world.coverage.journal_ordinal > 8 && world.coverage.checkpoints > 3, "files were recycled");
     assert!(report.cuts > by_tier(10, 20, 30), "only {} cuts", report.cuts);
