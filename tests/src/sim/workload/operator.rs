@@ -275,7 +275,8 @@ impl Operator {
         let image = cx.history.metadata.clone();
         for topic in image.topics() {
             let key = "unclean.leader.election.enable";
-            if cx.history.is_healed && cx.history.forked.contains(topic.name()) && !topic.configs().contains_key(key) {
+            let is_enabled = topic.configs().get(key).is_some_and(|value| value == "true");
+            if cx.history.is_healed && cx.history.forked.contains(topic.name()) && !is_enabled {
                 self.configure(TOPIC_RESOURCE, topic.name(), key, "true", cx);
             }
             for assignment in topic.partitions().iter().filter(|assignment| assignment.leader.is_none()) {
