@@ -180,6 +180,11 @@ fn background_work_does_not_delay_producers() {
 fn every_record_with_an_intact_copy_is_delivered() {
     check_seeds(&["--scenario", "all-replicas-corrupt"], 3, by_tier(4, 4, 200));
     check_seeds(&["--scenario", "corrupt-journals"], 3, by_tier(4, 4, 40));
+
+    // A replica of an internal topic is ahead, and a last commit is corrupt.
+    for seed in [109, 147] {
+        check_seeds(&["--scenario", "corrupt-journals"], seed, 1);
+    }
 }
 
 /// The scenario has eight cases.

@@ -370,7 +370,10 @@ fn check_corruption(
         // The real cause may be an unreadable newer checkpoint that had released these files.
         let prefix = recovery_point.error_prefix();
         let message = format!("{prefix}journal is corrupt and acknowledged records are lost: {corruption}");
-        if corruption.sequences.is_empty() || corruption.sequences.end > journal.end {
+
+        // Intact entry headers bound the loss, even in the last commit.
+        let reaches_end = corruption.sequences.is_empty() || corruption.sequences.end > journal.end;
+        if reaches_end && !corruption.complete {
             recovery.accept_replica_loss(scope, message)?;
             continue;
         }
