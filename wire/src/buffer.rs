@@ -154,7 +154,7 @@ impl AlignedBuf {
         assert!(bytes.len() <= self.remaining(), "{} bytes do not fit, {} are left", bytes.len(), self.remaining());
         // SAFETY: The source is a live slice and the destination lies inside the region (checked above). They cannot
         // overlap because `&mut self` guarantees exclusive access to the region.
-        unsafe { copy_non_temporal(bytes.as_ptr(), self.region.start.as_ptr().add(self.len), bytes.len()) };
+        unsafe { self.region.start.as_ptr().add(self.len).copy_from_nonoverlapping(bytes.as_ptr(), bytes.len()) };
         self.len += bytes.len();
     }
 
