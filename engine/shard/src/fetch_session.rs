@@ -13,13 +13,14 @@
 //! - The number of sessions is bounded, and their memory has a [fair limit](corelog_base::fair_limit). Clients beyond the
 //!   limits are served without a session.
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
 use corelog_base::fair_limit::{Demand, Ledger};
 use corelog_base::limits;
-use corelog_base::types::{LeaderEpoch, Offset, Principal, RequestId};
+use corelog_base::types::{IdMap, LeaderEpoch, Offset, Principal, RequestId};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use rand_xoshiro::SplitMix64;
@@ -154,11 +155,11 @@ struct FetchSession {
     fetch: Option<RequestId>,
     /// The view of the latest fetch.
     view: Option<View>,
-    /// Partitions in fetch order. One moves to the end by taking `next_position` as its key.
-    active: BTreeMap<u64, CachedPartition>,
-    idle: BTreeMap<u64, (CachedPartition, WatchId)>,
-    /// Each partition's key in `active` or `idle`.
-    positions: BTreeMap<(TopicKey, i32), u64>,
+    /// The partitions by their *entry*, which is the position at which they were added.
+    partitions: IdMap<u64, Box<CachedPartition>>,
+    entries: BTreeMap<(TopicKey, i32), u64>,
+    /// The entries without a watch.
+    active: Vec<u64>,
     next_position: u64,
     /// Estimated size in bytes.
     memory: usize,
@@ -173,6 +174,10 @@ struct CachedPartition {
     requested: FetchPartition,
     /// The values last sent; -1 initially and after an error.
     offsets: VisibleOffsets,
+    /// Its place in the fetch order. It moves to the end by taking the session's `next_position`.
+    position: u64,
+    /// Set while it is idle.
+    watch: Option<WatchId>,
 }
 
 impl FetchSessions {
@@ -231,7 +236,7 @@ impl FetchSessions {
             self.memory.resize(&session.owner, before, session.memory);
         }
 
-        let size = session.positions.len();
+        let size = session.entries.len();
         if size > limits::FETCH_SESSION_PARTITIONS_MAX || !fits {
             // The client retries with a full fetch, which is served without a session.
             self.remove(request.id);
@@ -243,27 +248,29 @@ impl FetchSessions {
         }
 
         if request.view.is_none() || request.view != session.view {
-            while let Some((&position, _)) = session.idle.first_key_value() {
-                session.activate(&mut self.watches, position);
+            let entries: Vec<u64> = session.entries.values().copied().collect();
+            for entry in entries {
+                session.activate(&mut self.watches, entry);
             }
         }
         session.view = request.view;
         session.epoch = next_epoch(session.epoch);
         self.superseded.extend(session.fetch.replace(request.fetch));
 
+        session.active.sort_unstable_by_key(|entry| session.partitions[entry].position);
         partitions.clear();
-        partitions.extend(session.active.values().map(|cached| cached.requested.clone()));
-        let context =
-            FetchContext::Incremental { id: request.id, epoch: session.epoch, idle_count: session.idle.len() };
+        partitions.extend(session.active.iter().map(|entry| session.partitions[entry].requested.clone()));
+        let idle_count = size - session.active.len();
+        let context = FetchContext::Incremental { id: request.id, epoch: session.epoch, idle_count };
         self.touch(request.id, now_ms);
         Ok(context)
     }
 
     /// Activates the partition of a [`Watcher::Session`]. Returns it with the session's fetch, if one is in progress.
-    pub(crate) fn handle_change(&mut self, id: i32, position: u64) -> Option<(RequestId, FetchPartition)> {
+    pub(crate) fn handle_change(&mut self, id: i32, entry: u64) -> Option<(RequestId, FetchPartition)> {
         let session = self.sessions.get_mut(&id).expect("watches are removed with their session");
         let fetch = session.fetch;
-        let cached = session.activate(&mut self.watches, position);
+        let cached = session.activate(&mut self.watches, entry);
         Some((fetch?, cached.requested.clone()))
     }
 
@@ -294,14 +301,22 @@ impl FetchSessions {
                 let session = session.ok_or(ErrorCode::INVALID_FETCH_SESSION_EPOCH)?;
                 session.fetch = None;
                 for ((requested, state), send) in partitions.iter().zip(state).zip(send) {
-                    *send = session.must_respond(requested, *state);
-                    if let Some(partition) = state.idle {
-                        let position = session.positions[&key(requested)];
-                        let cached = session.active.remove(&position).expect("a fetch has only active partitions");
-                        let watch = self.watches.insert(partition, Watcher::Session { id, position });
-                        session.idle.insert(position, (cached, watch));
+                    let entry = session.entries[&key(requested)];
+                    let cached = session.partitions.get_mut(&entry).expect("the entry exists");
+                    assert!(cached.watch.is_none(), "a fetch has only active partitions");
+                    *send = cached.must_respond(*state);
+
+                    // An error has no offsets, so the first response after it includes the partition.
+                    cached.offsets = state.offsets;
+                    cached.watch = state.idle.map(|it| self.watches.insert(it, Watcher::Session { id, entry }));
+
+                    // Failing partitions rotate too, or they would use up the byte limit of every fetch.
+                    if state.has_records || !state.error.is_none() {
+                        cached.position = session.next_position;
+                        session.next_position += 1;
                     }
                 }
+                session.active.retain(|entry| session.partitions[entry].watch.is_none());
                 Ok(id)
             }
         }
@@ -311,7 +326,7 @@ impl FetchSessions {
     #[cfg(test)]
     fn size(&self) -> (usize, usize) {
         assert_eq!(self.memory.total(), self.sessions.values().map(|session| session.memory).sum::<usize>());
-        (self.sessions.len(), self.sessions.values().map(|session| session.positions.len()).sum())
+        (self.sessions.len(), self.sessions.values().map(|session| session.entries.len()).sum())
     }
 
     /// Caches the partitions of a full fetch. Returns the new session's id, or [`NO_SESSION`] if there is no room.
@@ -338,9 +353,9 @@ impl FetchSessions {
             epoch: next_epoch(INITIAL_EPOCH),
             fetch: None,
             view: None,
-            active: BTreeMap::new(),
-            idle: BTreeMap::new(),
-            positions: BTreeMap::new(),
+            partitions: IdMap::default(),
+            entries: BTreeMap::new(),
+            active: Vec::new(),
             next_position: 0,
             memory: SESSION_BYTES,
             cached_size: 0,
@@ -349,6 +364,7 @@ impl FetchSessions {
         for (requested, state) in partitions.iter().zip(state) {
             session.add(requested.clone(), state.offsets);
         }
+        session.release_removed();
 
         let id = self.unused_id();
         self.memory.resize(owner, 0, session.memory);
@@ -409,7 +425,7 @@ impl FetchSessions {
         if session.is_evictable {
             self.evictable.remove(&(session.cached_size, id));
         }
-        session.cached_size = session.positions.len();
+        session.cached_size = session.entries.len();
         session.is_evictable = now_ms.saturating_sub(session.created_ms) > limits::FETCH_SESSION_EVICTION_MS;
         if session.is_evictable {
             self.evictable.insert((session.cached_size, id));
@@ -425,7 +441,7 @@ impl FetchSessions {
         self.memory.resize(&session.owner, session.memory, 0);
 
         self.superseded.extend(session.fetch);
-        for (_, watch) in session.idle.into_values() {
+        for watch in session.partitions.into_values().filter_map(|cached| cached.watch) {
             self.watches.remove(watch);
         }
     }
@@ -450,59 +466,61 @@ impl FetchSession {
         forgotten: impl Iterator<Item = (TopicKey, i32)>,
     ) {
         for requested in updates {
-            match self.positions.get(&key(requested)).copied() {
-                Some(position) => self.activate(watches, position).requested = requested.clone(),
+            match self.entries.get(&key(requested)).copied() {
+                Some(entry) => self.activate(watches, entry).requested = requested.clone(),
                 None => self.add(requested.clone(), VisibleOffsets::NONE),
             }
         }
 
+        let size = self.entries.len();
         for key in forgotten {
-            if let Some(position) = self.positions.remove(&key) {
+            if let Some(entry) = self.entries.remove(&key) {
                 self.memory -= PARTITION_BYTES + key.0.memory();
-                self.activate(watches, position);
-                self.active.remove(&position);
+                self.activate(watches, entry);
+                self.partitions.remove(&entry);
             }
         }
+        if self.entries.len() < size {
+            self.release_removed();
+        }
+    }
+
+    /// Takes removed partitions off the active list, and frees the capacity that the session is no longer charged for.
+    fn release_removed(&mut self) {
+        self.active.retain(|entry| self.partitions.contains_key(entry));
+        self.active.shrink_to(2 * self.entries.len());
+        self.partitions.shrink_to(2 * self.entries.len());
     }
 
     /// Returns a partition, after making it active if it was idle. It keeps its place in the fetch order.
-    fn activate(&mut self, watches: &mut Watches, position: u64) -> &mut CachedPartition {
-        self.active.entry(position).or_insert_with(|| {
-            let (cached, watch) = self.idle.remove(&position).expect("a partition is active or idle");
+    fn activate(&mut self, watches: &mut Watches, entry: u64) -> &mut CachedPartition {
+        let cached = self.partitions.get_mut(&entry).expect("the entry exists");
+        if let Some(watch) = cached.watch.take() {
             watches.remove(watch);
-            cached
-        })
+            self.active.push(entry);
+        }
+        cached
     }
 
-    /// Appends a partition with the offsets last sent for it, replacing any earlier entry.
+    /// Appends a partition with the offsets last sent for it, and removes any earlier entry.
     fn add(&mut self, requested: FetchPartition, offsets: VisibleOffsets) {
-        if let Some(position) = self.positions.insert(key(&requested), self.next_position) {
-            self.active.remove(&position);
+        let position = self.next_position;
+        self.next_position += 1;
+
+        if let Some(earlier) = self.entries.insert(key(&requested), position) {
+            self.partitions.remove(&earlier);
         } else {
             self.memory += PARTITION_BYTES + requested.topic.memory();
         }
-        self.active.insert(self.next_position, CachedPartition { requested, offsets });
-        self.next_position += 1;
+        self.partitions.insert(position, Box::new(CachedPartition { requested, offsets, position, watch: None }));
+        self.active.push(position);
     }
+}
 
-    /// Returns whether the response must include the partition, and updates the cached state.
-    fn must_respond(&mut self, requested: &FetchPartition, state: PartitionResponseState) -> bool {
-        let position = self.positions[&key(requested)];
-        let cached = self.active.get_mut(&position).expect("a fetch has only active partitions");
-        let is_error = !state.error.is_none();
-        let changed = state.has_records || state.is_redirected || is_error || cached.offsets != state.offsets;
-
-        // An error has no offsets, so the first response after it includes the partition.
-        cached.offsets = state.offsets;
-
-        // Failing partitions rotate too, or they would use up the byte limit of every fetch.
-        if state.has_records || is_error {
-            let cached = self.active.remove(&position).expect("looked up above");
-            self.positions.insert(key(&cached.requested), self.next_position);
-            self.active.insert(self.next_position, cached);
-            self.next_position += 1;
-        }
-        changed
+impl CachedPartition {
+    /// Returns whether an incremental response must include the partition.
+    fn must_respond(&self, state: PartitionResponseState) -> bool {
+        state.has_records || state.is_redirected || !state.error.is_none() || self.offsets != state.offsets
     }
 }
 

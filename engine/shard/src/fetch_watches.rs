@@ -77,7 +77,7 @@ pub(crate) enum Watcher {
     /// An entry of a waiting fetch.
     Fetch { id: RequestId, entry: u32 },
     /// An idle partition of a fetch session.
-    Session { id: i32, position: u64 },
+    Session { id: i32, entry: u64 },
 }
 
 /// Identifies a watch until it is passed to [`Watches::remove`].

@@ -325,8 +325,8 @@ impl KafkaServer {
                 Watcher::Fetch { id, entry } => {
                     self.trigger(env, id, Trigger::PartitionChanged(PartitionChanged(entry as usize, change)));
                 }
-                Watcher::Session { id, position } => {
-                    if let Some((fetch, requested)) = env.services.sessions.handle_change(id, position) {
+                Watcher::Session { id, entry } => {
+                    if let Some((fetch, requested)) = env.services.sessions.handle_change(id, entry) {
                         self.trigger(env, fetch, Trigger::PartitionActivated(PartitionActivated(requested, change)));
                     }
                 }
