@@ -1,10 +1,10 @@
 //! The table of a shard's partition logs.
 
 use alloc::boxed::Box;
-use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 use core::ops::{Index, IndexMut};
 
+use corelog_base::types::IdMap;
 use corelog_wire::ids::TopicId;
 
 use crate::PartitionId;
@@ -16,7 +16,7 @@ use crate::log::partition_log::PartitionLog;
 #[derive(Default)]
 pub(crate) struct LogTable {
     by_id: Vec<Option<Box<PartitionLog>>>,
-    by_key: BTreeMap<(TopicId, i32), PartitionId>,
+    by_key: IdMap<(TopicId, i32), PartitionId>,
     pub(crate) released: Released,
     /// Set when records are deleted, until write-back has noted that the journal may still have them.
     pub(crate) has_deleted_records: bool,

@@ -424,6 +424,10 @@ impl Tail {
 
     /// Returns the index of the chunk that has `position` of a segment, or else of the next chunk.
     fn first_chunk(&self, segment: Offset, position: u64) -> usize {
+        // Followers and consumers that keep up read the newest chunk.
+        if self.chunks.back().is_some_and(|c| c.segment == segment && (c.start..c.end()).contains(&position)) {
+            return self.chunks.len() - 1;
+        }
         self.chunks.partition_point(|c| (c.segment, c.end()) <= (segment, position))
     }
 
