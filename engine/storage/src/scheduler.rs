@@ -89,6 +89,8 @@ pub(crate) struct Demand {
     pub(crate) copy_percent: u64,
     /// An append, a truncation or shutdown waits, so nothing is paced. Any class may hold the lock that it waits for.
     pub(crate) is_urgent: bool,
+    /// The backlog is short and in memory, so copying needs only to keep pace with the commits.
+    pub(crate) is_backlog_cached: bool,
 }
 
 /// The devices of a node. A lock is held only for arithmetic.
@@ -384,8 +386,11 @@ impl Scheduler {
             let is_refused = index == self.journal_device && now <= self.refused_until;
             if local.pending_since.is_some() || is_refused {
                 local.unreported.pending.0 += elapsed.0;
-                let wants_more = |class| class != Class::Checkpoint && local.queues[class as usize].has_work();
-                local.unreported.wants_more |= is_refused || Class::ALL.into_iter().any(wants_more);
+                let has_work = |class: Class| local.queues[class as usize].has_work();
+                let is_copy_behind =
+                    has_work(Class::Copy) && (!demand.is_backlog_cached || demand.copy_percent == COPY_PERCENT_MAX);
+                local.unreported.wants_more |=
+                    is_refused || is_copy_behind || has_work(Class::Read) || has_work(Class::Maintenance);
             }
             let has_work = local.queues.iter().any(Queue::has_work);
             local.pending_since = has_work.then(|| local.pending_since.unwrap_or(now));

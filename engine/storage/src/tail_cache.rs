@@ -191,6 +191,11 @@ impl TailCache {
         self.kept_backlog_bytes = if is_copied_soon && bytes <= self.limit / KEPT_BACKLOG_DIVISOR { bytes } else { 0 };
     }
 
+    /// Returns whether there is a backlog that stays in memory.
+    pub(crate) fn keeps_backlog(&self) -> bool {
+        self.kept_backlog_bytes > 0
+    }
+
     /// Records that a read of `log` needs the disk, unless even a full cache would not have its records.
     pub(crate) fn record_miss(&mut self, log: &PartitionLog, request: &ReadRequest) {
         let cached_records = log.cached_from().map_or(1, |first| log.log_end - first);
@@ -345,7 +350,7 @@ impl TailCache {
         while self.accounts.memory > target {
             let Some(id) = self.closed_chunks.pop() else { break };
             let Some(log) = partitions.get_mut(id) else { continue };
-            if self.kept_backlog_bytes > 0 && self.accounts.memory <= self.limit && log.tail.starts_in(&log.backlog) {
+            if self.keeps_backlog() && self.accounts.memory <= self.limit && log.tail.starts_in(&log.backlog) {
                 self.closed_chunks.set_aside(id);
                 continue;
             }

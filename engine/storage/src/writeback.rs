@@ -248,7 +248,11 @@ impl WriteBack {
         } else if self.is_flushing() && self.writer.backlog.running > 0 {
             copy_percent = copy_percent.max(BLOCKING_COPY_PERCENT);
         }
-        Demand { copy_percent, is_urgent: blocks_appends || lacks_memory || lacks_files }
+        Demand {
+            copy_percent,
+            is_urgent: blocks_appends || lacks_memory || lacks_files,
+            is_backlog_cached: tails.keeps_backlog(),
+        }
     }
 
     /// Records that a partition has an entry in the journal file with this ordinal.

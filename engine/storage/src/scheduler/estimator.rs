@@ -22,7 +22,9 @@ const INITIAL: Load = Load::writes(24_000_000, 500);
 /// A device that hangs for a while is not taken to be slower than this.
 const LOWEST: Load = Load::writes(1_000_000, 100);
 
-/// The budget as a percentage of the capacity, usually and in a probe.
+/// The budget as a percentage of the capacity: for write-back from memory, for other work, and in a probe. The first is low
+/// because the capacity may include a burst, and that work gains nothing from ending early.
+const CAUTIOUS_PERCENT: u64 = 70;
 const USABLE_PERCENT: u64 = 90;
 const PROBE_PERCENT: u64 = 130;
 /// The least rate of background work while no limit is known, as a percentage of the bytes that commits write.
@@ -102,6 +104,8 @@ pub(super) struct Estimator {
     capacity: Load,
     phase: Phase,
     starved_samples: u64,
+    /// That of the last [`Sample`].
+    wants_more: bool,
     /// The number of samples since background work last did little but read.
     writing_samples: u64,
     /// The recent peak of the foreground while commits stall. Background work must not inherit the rate that it displaces.
@@ -128,6 +132,7 @@ impl Estimator {
             capacity: initial,
             phase: Phase::Steady,
             starved_samples: 0,
+            wants_more: true,
             writing_samples: 0,
             stalled_foreground: Load::default(),
             saturation: Load::default(),
@@ -158,11 +163,16 @@ impl Estimator {
             budget = Load([writes.written_bytes(), writes.write_operations(), probe.bytes(), probe.operations()]);
         }
 
+        let bytes = foreground.percent(WRITE_BACK_PERCENT).written_bytes();
+        let operations = if self.operations_limit.is_some() { 0 } else { bytes / OPERATION_COST };
+        let mut with_write_back = foreground;
+        with_write_back += Load::writes(bytes, operations);
+
+        if !self.wants_more {
+            let enough = self.capacity.percent(CAUTIOUS_PERCENT).zip(with_write_back, u64::max).written_bytes();
+            budget = budget.zip(Load([enough, u64::MAX, u64::MAX, u64::MAX]), u64::min);
+        }
         if !self.is_measured(now) {
-            let bytes = foreground.percent(WRITE_BACK_PERCENT).written_bytes();
-            let operations = if self.operations_limit.is_some() { 0 } else { bytes / OPERATION_COST };
-            let mut with_write_back = foreground;
-            with_write_back += Load::writes(bytes, operations);
             budget = budget.zip(with_write_back, u64::max);
         }
         stated_or(self.stated.percent(USABLE_PERCENT), budget)
@@ -180,6 +190,7 @@ impl Estimator {
     }
 
     pub(super) fn handle_sample(&mut self, now: Instant, sample: Sample) {
+        self.wants_more = sample.wants_more;
         let is_starved = sample.is_pending && (sample.wants_more || sample.is_stalled);
         self.starved_samples = if is_starved { self.starved_samples + 1 } else { 0 };
         let background = sample.throughput.zip(sample.foreground, u64::saturating_sub);

@@ -117,6 +117,19 @@ fn lasting_throughput_disproves_a_limit() {
     assert_eq!(estimator.known_limit(Instant(18_000_000)), Load::writes(300 * MIB, 0));
 }
 
+#[test]
+fn write_back_from_memory_does_not_use_the_rate_of_a_burst() {
+    let foreground = Load::writes(50_000_000, 1_500);
+    for (wants_more, spare) in [(false, 57_500_000), (true, 85_000_000)] {
+        let mut estimator = Estimator::new(DiskLimits::default());
+        let throughput = Load::writes(150_000_000, 2_000);
+        let sample =
+            Sample { throughput, foreground, commit_bytes_max: 0, is_stalled: false, is_pending: true, wants_more };
+        estimator.handle_sample(Instant::ZERO, sample);
+        assert_eq!(estimator.spare(Instant::ZERO, foreground).written_bytes(), spare);
+    }
+}
+
 fn commit(scheduler: &mut Scheduler, sequence: u64, from_us: u64, to_us: u64) {
     scheduler.handle_commits(Instant(from_us), sequence, sequence * 125_000);
     scheduler.handle_progress(Instant(to_us), JournalWatermarks { written: sequence, durable: sequence });
@@ -150,7 +163,7 @@ fn megabytes_done(task: StorageTask, path: &str, demand: Demand, latency_us: u64
 
 #[test]
 fn each_class_gets_its_share_of_a_saturated_device() {
-    let done = |task, copy_percent| megabytes_done(task, "a", Demand { copy_percent, is_urgent: false }, 100);
+    let done = |task, copy_percent| megabytes_done(task, "a", Demand { copy_percent, ..Demand::default() }, 100);
     let tasks = [StorageTask::WriteBack, StorageTask::Backlog, StorageTask::Scrub];
     assert_eq!(tasks.map(|task| done(task, 0)), [7, 3, 3]);
 
@@ -162,7 +175,7 @@ fn each_class_gets_its_share_of_a_saturated_device() {
 #[test]
 fn only_work_that_competes_with_commits_is_paced() {
     let done = |path, is_urgent, latency_us| {
-        megabytes_done(StorageTask::Scrub, path, Demand { copy_percent: 0, is_urgent }, latency_us)
+        megabytes_done(StorageTask::Scrub, path, Demand { is_urgent, ..Demand::default() }, latency_us)
     };
     assert_eq!(done("log-dir-2/a", false, 100), 3, "the same device");
     assert_eq!(done("log-dir-1/a", false, 100), 100, "another device");

@@ -127,12 +127,12 @@ impl Model {
 
         // The copier works in rounds, so its demand comes in bursts.
         let mut actions = Vec::new();
+        let is_cached = shard.backlog * shards < CACHED_SECONDS * input.min(100) * SECOND;
         let backlog_min = if shard.copies > 0 { MIB } else { 32 * MIB / shards };
         while shard.backlog >= backlog_min
             && shard.copies < 4
             && (copy_percent > 0 || shard.scheduler.request_spare(now))
         {
-            let is_cached = shard.backlog * shards < CACHED_SECONDS * input.min(100) * SECOND;
             let mut steps = vec![read(MIB / 4); if is_cached { 0 } else { 4 }];
             steps.extend([write(MIB, false), Step::Sync { file: FILE }]);
             self.ops += 1;
@@ -143,7 +143,11 @@ impl Model {
 
         is_woken |= now >= shard.scheduler.report_at || shard.scheduler.next_deadline().is_some_and(|at| at <= now);
         if is_woken && shard.scheduler.is_due(now) {
-            shard.scheduler.poll(now, Demand { copy_percent, is_urgent: false }, &mut actions);
+            shard.scheduler.poll(
+                now,
+                Demand { copy_percent, is_urgent: false, is_backlog_cached: is_cached },
+                &mut actions,
+            );
         }
         for action in actions {
             let Action::Io { op, steps } = action else { panic!("unexpected {action:?}") };
