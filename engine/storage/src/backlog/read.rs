@@ -4,20 +4,22 @@
 //! need by its place in the journal, and merges neighbours into large reads. It reads the nodes of merged spans, the extent
 //! lists, and then the batches. It may [rebuild](super::rebuild) the lists that it could not read.
 
-use alloc::collections::{BTreeMap, BinaryHeap, VecDeque};
+mod plan;
+
+use alloc::collections::{BTreeMap, VecDeque};
 use alloc::string::String;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
-use core::cmp::Reverse;
-use core::ops::Range;
+use core::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use corelog_base::io::{
     ENOENT, FileId, IoError, IoResult, OpId, OpenMode, SharedFile, Step, StorageTask, is_data_error,
 };
-use corelog_base::types::Offset;
+use corelog_base::types::{Instant, Offset};
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 
+use self::plan::Plan;
 use super::files::SpanFiles;
 use super::rebuild::{LogName, LostList, Rebuild};
 use crate::journal::extent::Content;
@@ -29,10 +31,20 @@ use crate::submit::Io;
 
 /// Limit on the bytes that a round has in flight, as a multiple of [`Mode::read_bytes_max`].
 const IN_FLIGHT_FULL_READS_MAX: u64 = 2;
+/// The size up to which extent lists are merged into one read.
+const LIST_READ_BYTES_MAX: u64 = 64 << 10;
+/// The [costs](RunningRound::poll_step) of a byte of an extent list, of an operation without its bytes, and of a step of the plan.
+const LIST_BYTE_COST: usize = 4;
+const READ_COST: usize = 8 << 10;
+const PLAN_STEP_COST: usize = 128 << 10;
 /// A stretch has room for about this many small batches, however far apart they are.
 const STRETCH_BATCHES_MIN: u64 = 16;
 /// The unit of read-ahead. A fetch merges reads only within one.
 pub(crate) const REGION_BYTES: u64 = 1 << 20;
+/// The cost that the fetches, and that the copier, may have per iteration. A produce request waits for several iterations.
+const ITERATION_COST: RangeInclusive<usize> = 128 << 10..=1 << 20;
+/// The longer the iterations take for other work, the more is allowed, so that a busy shard still serves its readers.
+const COST_PER_MICROSECOND: usize = 128;
 /// The most journal files that a round has open.
 const OPEN_FILES_MAX: usize = 2;
 
@@ -131,8 +143,8 @@ impl Mode {
     }
 
     /// Returns the position up to which extents are merged into a read from `start`.
-    fn read_end_max(self, start: u64) -> u64 {
-        let end = start + self.read_bytes_max();
+    fn read_end_max(self, start: u64, content: Content) -> u64 {
+        let end = start + if content == Content::List { LIST_READ_BYTES_MAX } else { self.read_bytes_max() };
         match self {
             Self::Copy => end,
             Self::Fetch(_) => end.min((start + 1).next_multiple_of(REGION_BYTES)),
@@ -159,6 +171,9 @@ pub(crate) struct Stretch {
     pub(crate) min_one_batch: bool,
 }
 
+/// A journal file, and a position in it.
+type Location = (JournalFile, u32);
+
 /// An extent that a request needs.
 #[derive(Clone, Copy, Debug)]
 struct Wanted {
@@ -174,7 +189,7 @@ impl Wanted {
         (self.journal, self.extent.ordinal)
     }
 
-    fn location(&self) -> (JournalFile, u32) {
+    fn location(&self) -> Location {
         (self.file(), self.extent.position)
     }
 }
@@ -244,10 +259,11 @@ struct Progress {
     log: Option<LogName>,
     files: SpanFiles,
     has_all_files: bool,
-    /// The bytes from the start of the range's first block. `None` if the request gets no batch.
+    /// The bytes from the start of the range's first block. It is allocated and filled as reads complete, so that no poll faults in
+    /// the memory of a whole round.
     buffer: Option<AlignedBuf>,
-    /// The buffer's final length. It grows as reads complete, so that no poll faults in the memory of a whole round.
-    len: usize,
+    /// The buffer's final length. `None` if the request gets no batch.
+    len: Option<usize>,
     is_intact: bool,
     has_unchecked: bool,
     error: Option<IoError>,
@@ -264,6 +280,8 @@ pub(crate) struct Round {
     /// Set by [`Self::rebuild_lists`], until the rebuild starts.
     geometry: Option<Geometry>,
     rebuild: Option<Rebuild>,
+    /// Set between the reads of the lists and those of the batches.
+    plan: Option<Plan>,
     queued: VecDeque<MergedRead>,
     in_flight: usize,
     in_flight_bytes: u64,
@@ -280,6 +298,7 @@ impl Round {
             has_lists: false,
             geometry: None,
             rebuild: None,
+            plan: None,
             queued: VecDeque::new(),
             in_flight: 0,
             in_flight_bytes: 0,
@@ -294,8 +313,21 @@ impl Round {
 
     /// Returns the next read to start, if the limits allow one. Its journal file `exists`.
     pub(crate) fn poll_read(&mut self, exists: impl Fn(JournalFile) -> bool) -> Option<MergedRead> {
-        self.peek_read(exists)?;
+        while self.peek_read(&exists).is_none() {
+            if !self.advance_plan() {
+                return None;
+            }
+        }
         Some(self.start_read())
+    }
+
+    /// Takes a step in choosing the batches. Returns false if the round is at another stage.
+    fn advance_plan(&mut self) -> bool {
+        let is_planning = self.plan.is_some();
+        if let Some(plan) = self.plan.take_if(|plan| plan.advance(&mut self.requests)) {
+            self.queued = plan.finish(&mut self.requests);
+        }
+        is_planning
     }
 
     /// Returns the read that [`Self::start_read`] would start, if the limits allow one. Its journal file `exists`.
@@ -306,7 +338,7 @@ impl Round {
             }
             if !self.has_lists && self.queued.is_empty() && self.in_flight == 0 && !self.queue_rebuild(&exists) {
                 self.has_lists = true;
-                self.queue_batches();
+                self.plan = Some(Plan::new(self.mode, self.block));
             }
             let bytes_max = IN_FLIGHT_FULL_READS_MAX * self.mode.read_bytes_max();
             if self.in_flight >= self.mode.in_flight_max() || self.in_flight_bytes >= bytes_max {
@@ -382,13 +414,13 @@ impl Round {
 
     /// Returns whether all reads are done. Call [`Self::poll_read`] first.
     pub(crate) fn is_complete(&self) -> bool {
-        self.has_lists && self.queued.is_empty() && self.in_flight == 0
+        self.has_lists && self.plan.is_none() && self.queued.is_empty() && self.in_flight == 0
     }
 
     /// Returns the result of each request, or `None` for one that a fetch has no batch for.
     pub(crate) fn finish(self) -> Vec<Option<RangeData>> {
         assert!(self.is_complete(), "no read is outstanding");
-        self.requests.into_iter().map(Progress::finish).collect()
+        self.requests.into_iter().map(|progress| progress.finish(self.block)).collect()
     }
 
     /// Queues the next node of each request that needs one. Once none does, queues the extent lists.
@@ -410,7 +442,11 @@ impl Round {
                 }
             }
         }
-        self.queued = merge(wanted, self.mode, self.block);
+
+        wanted.sort_unstable_by_key(Wanted::location);
+        for wanted in wanted {
+            push_merged(&mut self.queued, wanted, self.mode, self.block);
+        }
     }
 
     /// Queues the next read for the lists that are rebuilt. Returns false if there is none, and the lists are final.
@@ -455,39 +491,6 @@ impl Round {
         }
         lost
     }
-
-    /// Chooses the batches to read, and allocates the results.
-    fn queue_batches(&mut self) {
-        let mut wanted: Vec<Vec<Wanted>> = Vec::with_capacity(self.requests.len());
-        for (index, progress) in self.requests.iter_mut().enumerate() {
-            wanted.push(progress.extents(index, self.mode));
-        }
-
-        let counts = match self.mode {
-            Mode::Copy => wanted.iter().map(Vec::len).collect(),
-            Mode::Fetch(stretch) => stretch.select(&self.requests, &wanted),
-        };
-
-        for ((progress, wanted), count) in self.requests.iter_mut().zip(&mut wanted).zip(counts) {
-            let is_list_lost = wanted.is_empty() && !progress.is_intact;
-            wanted.truncate(count);
-
-            let range = &progress.request.range;
-            let start = range.start - range.start % self.block;
-            let end = match (self.mode, wanted.last()) {
-                (Mode::Copy, _) => range.end.next_multiple_of(self.block),
-                (Mode::Fetch(_), Some(last)) => last.at + u64::from(last.extent.len),
-                // Zeros make the caller find an invalid batch, as in a corrupt segment.
-                (Mode::Fetch(_), None) if is_list_lost => range.start + self.block,
-                (Mode::Fetch(_), None) => continue,
-            };
-
-            progress.len = (end - start) as usize;
-            progress.buffer = Some(AlignedBuf::with_capacity_and_align(progress.len, (self.block as usize).max(ALIGN)));
-        }
-
-        self.queued = merge(wanted.concat(), self.mode, self.block);
-    }
 }
 
 impl Progress {
@@ -501,7 +504,7 @@ impl Progress {
             files: SpanFiles::default(),
             has_all_files: true,
             buffer: None,
-            len: 0,
+            len: None,
             is_intact: true,
             has_unchecked: false,
             error: None,
@@ -600,12 +603,13 @@ impl Progress {
 
     /// Copies the part of `payload`, which is at `position` of the segment, that the result has room for.
     fn store(&mut self, position: u64, payload: &[u8], block: u64) {
-        let buffer = self.buffer.as_mut().expect("a request with reads has a result");
+        let len = self.len.expect("a request with reads has a result");
+        let buffer = self.buffer.get_or_insert_with(|| result_buffer(len, block));
         let start = self.request.range.start - self.request.range.start % block;
 
         let payload = &payload[start.saturating_sub(position) as usize..];
         let from = position.saturating_sub(start) as usize;
-        let to = self.len.min(from + payload.len());
+        let to = len.min(from + payload.len());
 
         // Reads complete in any order.
         if buffer.len() == from {
@@ -616,9 +620,10 @@ impl Progress {
         }
     }
 
-    fn finish(mut self) -> Option<RangeData> {
-        let mut buffer = self.buffer.take()?;
-        buffer.pad_with_zeros_to(self.len);
+    fn finish(mut self, block: u64) -> Option<RangeData> {
+        let len = self.len?;
+        let mut buffer = self.buffer.take().unwrap_or_else(|| result_buffer(len, block));
+        buffer.pad_with_zeros_to(len);
         let is_verified = self.is_intact && !self.has_unchecked;
         let Self { request, requested, files, has_all_files, is_intact, error, .. } = self;
         Some(RangeData {
@@ -634,6 +639,10 @@ impl Progress {
     }
 }
 
+fn result_buffer(len: usize, block: u64) -> AlignedBuf {
+    AlignedBuf::with_capacity_and_align(len, (block as usize).max(ALIGN))
+}
+
 impl MergedRead {
     fn of(wanted: Wanted, block: u64) -> Self {
         let start = u64::from(wanted.extent.position) / block * block;
@@ -645,9 +654,10 @@ impl MergedRead {
         self.range.end - self.range.start
     }
 
-    /// Returns its size without the gaps between the extents.
-    pub(crate) fn wanted_bytes(&self) -> usize {
-        self.members.iter().map(|wanted| wanted.extent.len as usize).sum()
+    /// Returns the [cost](RunningRound::poll_step) of handling its result.
+    fn cost(&self) -> usize {
+        let weight = |extent: Extent| if extent.content == Content::List { LIST_BYTE_COST } else { 1 };
+        self.members.iter().map(|wanted| wanted.extent.len as usize * weight(wanted.extent)).sum()
     }
 
     pub(crate) fn step(&self, file: FileId) -> Step {
@@ -662,26 +672,21 @@ impl MergedRead {
     }
 }
 
-/// Sorts extents by their place in the journal, and merges those that are close to each other.
-fn merge(mut wanted: Vec<Wanted>, mode: Mode, block: u64) -> VecDeque<MergedRead> {
-    wanted.sort_unstable_by_key(Wanted::location);
-
-    let mut reads: VecDeque<MergedRead> = VecDeque::new();
-    for wanted in wanted {
-        let end = wanted.extent.end().next_multiple_of(block);
-        match reads.back_mut() {
-            Some(last)
-                if last.file == wanted.file()
-                    && u64::from(wanted.extent.position) <= last.range.end + last.gap_max(block)
-                    && end <= mode.read_end_max(last.range.start) =>
-            {
-                last.range.end = last.range.end.max(end);
-                last.members.push(wanted);
-            }
-            _ => reads.push_back(MergedRead::of(wanted, block)),
+/// Adds an extent to the last of `reads` if it follows closely, or else to a new one.
+fn push_merged(reads: &mut VecDeque<MergedRead>, wanted: Wanted, mode: Mode, block: u64) {
+    let end = wanted.extent.end().next_multiple_of(block);
+    match reads.back_mut() {
+        Some(last)
+            if last.file == wanted.file()
+                && (last.range.start..=last.range.end + last.gap_max(block))
+                    .contains(&wanted.extent.position.into())
+                && end <= mode.read_end_max(last.range.start, wanted.extent.content) =>
+        {
+            last.range.end = last.range.end.max(end);
+            last.members.push(wanted);
         }
+        _ => reads.push_back(MergedRead::of(wanted, block)),
     }
-    reads
 }
 
 impl Stretch {
@@ -689,57 +694,32 @@ impl Stretch {
     fn gap(self, end: u64, next: Extent) -> u64 {
         u64::from(next.position).abs_diff(end).min(self.len_max / STRETCH_BATCHES_MIN)
     }
-
-    /// Returns how many of its `wanted` extents each request gets.
-    ///
-    /// Batches are taken in the journal's order, until one exceeds a limit. The logs of one reader thus advance together,
-    /// whatever their rates, and the reader passes through the journal only once.
-    fn select(self, requests: &[Progress], wanted: &[Vec<Wanted>]) -> Vec<usize> {
-        let ages: Vec<_> = wanted.iter().map(|extents| ages(extents)).collect();
-        let mut next = BinaryHeap::with_capacity(wanted.len());
-        for (index, ages) in ages.iter().enumerate() {
-            let is_required = self.min_one_batch && index == 0;
-            next.extend(ages.first().map(|&age| Reverse((if is_required { Default::default() } else { age }, index))));
-        }
-
-        let mut counts = alloc::vec![0; wanted.len()];
-        let mut bytes = 0;
-        let mut len = 0;
-        let mut previous_end = 0;
-        while len < self.len_max
-            && let Some(Reverse((_, index))) = next.pop()
-        {
-            let rest = &wanted[index][counts[index]..];
-            let fragments = rest.iter().take_while(|it| it.extent.content == Content::Fragment).count();
-            let batch = &rest[..rest.len().min(fragments + 1)];
-            let size: u64 = batch.iter().map(|it| u64::from(it.extent.len)).sum();
-
-            let fits = bytes + size <= self.bytes_max && batch[0].at + size <= requests[index].request.range.end;
-            if !fits && counts[index] > 0 {
-                break;
-            }
-            // A log that cannot advance at all must not stop the others.
-            if !fits && (index > 0 || !self.min_one_batch) {
-                continue;
-            }
-
-            bytes += size;
-            len += size + self.gap(previous_end, batch[0].extent);
-            previous_end = batch[0].extent.end();
-            counts[index] += batch.len();
-            next.extend(ages[index].get(counts[index]).map(|&age| Reverse((age, index))));
-        }
-        counts
-    }
 }
 
-/// Returns for each extent of a log the oldest location from there on. A carried batch lies after its successors.
-fn ages(extents: &[Wanted]) -> Vec<(JournalFile, u32)> {
-    let mut ages: Vec<_> = extents.iter().map(Wanted::location).collect();
-    for index in (1..ages.len()).rev() {
-        ages[index - 1] = ages[index - 1].min(ages[index]);
+/// The [cost](RunningRound::poll_step) that is left to a task in this iteration of the shard.
+#[derive(Debug, Default)]
+pub(crate) struct CpuBudget {
+    remaining: usize,
+    renewed_at: Instant,
+}
+
+impl CpuBudget {
+    /// Begins an iteration.
+    pub(crate) fn renew(&mut self, now: Instant) {
+        // Unless work was left over, the shard may have slept.
+        let busy_us = if self.is_spent() { now.saturating_duration_since(self.renewed_at).0 as usize } else { 0 };
+        self.remaining =
+            busy_us.saturating_mul(COST_PER_MICROSECOND).clamp(*ITERATION_COST.start(), *ITERATION_COST.end());
+        self.renewed_at = now;
     }
-    ages
+
+    pub(crate) fn is_spent(&self) -> bool {
+        self.remaining == 0
+    }
+
+    pub(crate) fn charge(&mut self, cost: usize) {
+        self.remaining = self.remaining.saturating_sub(cost);
+    }
 }
 
 /// The way in which a journal file is opened.
@@ -769,8 +749,8 @@ pub(crate) struct RunningRound {
     round: Round,
     task: StorageTask,
     in_flight: BTreeMap<OpId, (MergedRead, SharedFile)>,
-    /// The reads that were found in memory. They count as in flight until the next poll, which bounds the work of each.
-    hits: Vec<(MergedRead, Bytes)>,
+    /// The reads that have completed or were found in memory. They count as in flight until a step handles them.
+    results: VecDeque<(MergedRead, Result<Bytes, IoError>)>,
     opening: Option<Opening>,
     /// The last file that was not found in its slot, because it is being archived.
     renamed: Option<JournalFile>,
@@ -787,7 +767,7 @@ impl RunningRound {
             round,
             task,
             in_flight: BTreeMap::new(),
-            hits: Vec::new(),
+            results: VecDeque::new(),
             opening: None,
             renamed: None,
             file: None,
@@ -795,20 +775,31 @@ impl RunningRound {
         }
     }
 
-    /// Starts further reads. Returns whether the round is complete.
+    /// Takes all steps that need no completion. Returns whether the round is complete.
     pub(crate) fn poll(&mut self, journal: &Journal, io: &mut Io<'_>) -> bool {
-        self.poll_with(journal, io, |_, _| None)
+        loop {
+            self.poll_step(journal, io, |_, _| None);
+            if !self.has_step() {
+                return self.is_complete();
+            }
+        }
     }
 
-    /// Like [`Self::poll`], but calls `before_read` for each read that it starts. That may return its cached bytes.
-    pub(crate) fn poll_with(
+    /// Handles one result or a part of the plan, and starts further reads. `before_read` may return the cached bytes of each.
+    ///
+    /// Returns the *cost*: the bytes of batches that take as much CPU time to verify and copy.
+    pub(crate) fn poll_step(
         &mut self,
         journal: &Journal,
         io: &mut Io<'_>,
         mut before_read: impl FnMut(&MergedRead, &mut Io<'_>) -> Option<Bytes>,
-    ) -> bool {
-        for (read, bytes) in self.hits.drain(..) {
-            self.round.handle_read(read, Ok(bytes));
+    ) -> usize {
+        let mut cost = 0;
+        if let Some((read, result)) = self.results.pop_front() {
+            cost += read.cost();
+            self.round.handle_read(read, result);
+        } else if self.round.advance_plan() && self.round.plan.is_some() {
+            cost += PLAN_STEP_COST;
         }
 
         while self.opening.is_none()
@@ -827,17 +818,23 @@ impl RunningRound {
             if let Some(bytes) = before_read(&read, io)
                 && read.is_cached
             {
-                self.hits.push((read, bytes));
+                self.results.push_back((read, Ok(bytes)));
             } else {
+                // The kernel copies cached pages during the submission.
+                cost += READ_COST + if read.is_cached { read.len() as usize / 2 } else { 0 };
                 self.in_flight.insert(io.submit(self.task, [read.step(file.id())].into()), (read, file.clone()));
             }
         }
-        self.round.is_complete()
+        cost
     }
 
-    /// Returns whether another poll would make progress without a completion.
-    pub(crate) fn has_hits(&self) -> bool {
-        !self.hits.is_empty()
+    /// Returns whether another step would make progress without a completion.
+    pub(crate) fn has_step(&self) -> bool {
+        !self.results.is_empty() || self.round.plan.is_some()
+    }
+
+    pub(crate) fn is_complete(&self) -> bool {
+        self.round.is_complete()
     }
 
     /// Opens the file of the next read, unless the reads in flight keep too many others open.
@@ -874,7 +871,7 @@ impl RunningRound {
         let result = result.map(|mut reads| reads.pop().unwrap_or_default());
         let Some(Opening { key, file, path, .. }) = self.opening.take_if(|opening| opening.op == op) else {
             let (read, _) = self.in_flight.remove(&op).expect("the read is in flight");
-            return self.round.handle_read(read, result);
+            return self.results.push_back((read, result));
         };
 
         if let Ok(lease) = result {

@@ -13,7 +13,7 @@ use corelog_base::types::Instant;
 
 use super::journal_ahead::JournalReadAhead;
 use super::{Purpose, ReadContext, ReadJob, ReadStage, Reads, flushed_len, is_deleted, read_len};
-use crate::backlog::read::{Mode, RangeData, RangeRequest, Round, RunningRound, Stretch};
+use crate::backlog::read::{CpuBudget, Mode, RangeData, RangeRequest, Round, RunningRound, Stretch};
 use crate::journal::Journal;
 use crate::log::partition_log::PartitionLog;
 use crate::log_table::LogTable;
@@ -33,10 +33,8 @@ const ROUNDS_MAX: usize = 64;
 const STRETCH_DIVISOR: u64 = 4;
 const STRETCH_BYTES_MIN: u64 = 1 << 20;
 const STRETCH_BYTES_MAX: u64 = 16 << 20;
-/// The bytes that are read, and those that are scanned, per iteration. A produce request waits for several iterations.
-const BYTES_PER_ITERATION: usize = 512 << 10;
-/// Starting and completing a read takes as much CPU time as this many further bytes.
-const READ_OVERHEAD_BYTES: usize = 8 << 10;
+/// Scanning this many verified bytes costs as much as verifying and copying one.
+const SCANNED_BYTES_PER_COST: usize = 4;
 /// The first read of a pool's job that has only an index entry: the default `index.interval.bytes`. Later ones double.
 const SEEK_BYTES: u64 = 4 << 10;
 
@@ -53,8 +51,9 @@ pub(super) struct BacklogReads {
     stretch_bytes: u64,
     /// The number of rounds, from the front, that were not polled since the last completion.
     unpolled: usize,
-    /// The bytes that were scanned in this poll.
-    scanned_bytes: usize,
+    /// For the rounds and for the scans.
+    round_budget: CpuBudget,
+    scan_budget: CpuBudget,
     /// Total since startup.
     pub(super) read_bytes: u64,
 }
@@ -161,24 +160,21 @@ impl BacklogReads {
     }
 
     fn poll(&mut self, now: Instant, partitions: &LogTable, journal: &Journal, io: &mut Io<'_>) {
-        self.scanned_bytes = 0;
+        self.round_budget.renew(now);
+        self.scan_budget.renew(now);
         while self.can_begin_round() {
             self.begin_round(partitions, io.block);
         }
 
-        let mut started_bytes = 0;
-        while self.unpolled > 0 && started_bytes < BYTES_PER_ITERATION {
+        while self.unpolled > 0 && !self.round_budget.is_spent() {
             self.unpolled -= 1;
             let (mut round, jobs) = self.rounds.pop_front().expect("the rounds were counted");
-            let is_complete = round.poll_with(journal, io, |read, io| {
+            self.round_budget.charge(round.poll_step(journal, io, |read, io| {
                 self.ahead.handle_read(now, read, journal, io);
-                let found = self.ahead.find(read, journal);
-                started_bytes +=
-                    if found.is_some() { read.wanted_bytes() } else { READ_OVERHEAD_BYTES + read.len() as usize };
-                found
-            });
-            if !is_complete {
-                if round.has_hits() {
+                self.ahead.find(read, journal)
+            }));
+            if !round.is_complete() {
+                if round.has_step() {
                     self.unpolled = self.rounds.len() + 1;
                 }
                 self.rounds.push_back((round, jobs));
@@ -245,7 +241,7 @@ impl Reads {
     /// Returns the partition of the next job that scans its bytes in this poll, and whether it reads for a follower.
     pub(crate) fn next_backlog_result(&self) -> Option<(PartitionId, bool)> {
         let (job, _) = self.backlog.done.front()?;
-        (self.backlog.scanned_bytes < BYTES_PER_ITERATION).then_some((job.partition, job.is_follower))
+        (!self.backlog.scan_budget.is_spent()).then_some((job.partition, job.is_follower))
     }
 
     /// Continues the job of [`Self::next_backlog_result`].
@@ -254,7 +250,7 @@ impl Reads {
         let is_outdated = result.is_outdated(&p.backlog);
         let RangeData { bytes: data, error, is_verified, .. } = result;
         let (position, _) = job.data_range();
-        self.backlog.scanned_bytes += data.len();
+        self.backlog.scan_budget.charge(data.len() / if is_verified { SCANNED_BYTES_PER_COST } else { 1 });
         if data.is_empty() && !job.needs_batch() {
             return cx.events.reads.push((job.id, Ok(Fetched::empty())));
         }

@@ -18,7 +18,7 @@ use super::steps::SpanData;
 use super::writer::{RETRY_DELAY, SegmentWriter, is_writable};
 use crate::PartitionId;
 use crate::backlog::BacklogStatus;
-use crate::backlog::read::{Mode, RangeData, RangeRequest, Round, RunningRound};
+use crate::backlog::read::{CpuBudget, Mode, RangeData, RangeRequest, Round, RunningRound};
 use crate::log::backlog::Span;
 use crate::log::span_tree::is_lost;
 
@@ -66,6 +66,7 @@ pub(super) struct Copier {
     is_awaited_first: bool,
     /// The round, and the log and first span of each of its requests.
     reading: Option<(RunningRound, Vec<(PartitionId, Span)>)>,
+    budget: CpuBudget,
     /// The spans that wait for their write, in the order of each log, and their size.
     ready: VecDeque<(PartitionId, SpanData)>,
     ready_bytes: u64,
@@ -171,7 +172,20 @@ impl Copier {
     }
 
     fn poll_round(&mut self, now: Instant, writer: &mut SegmentWriter, cx: &mut WriteBackContext<'_>) {
-        if let Some((round, logs)) = self.reading.take_if(|(round, _)| round.poll(cx.journal, &mut cx.io)) {
+        let Some((round, _)) = &mut self.reading else { return };
+        self.budget.renew(now);
+        loop {
+            self.budget.charge(round.poll_step(cx.journal, &mut cx.io, |_, _| None));
+            if !round.has_step() {
+                break;
+            }
+            if self.budget.is_spent() {
+                self.check_at = Some(now);
+                return;
+            }
+        }
+
+        if let Some((round, logs)) = self.reading.take_if(|(round, _)| round.is_complete()) {
             for ((id, first), data) in logs.into_iter().zip(round.finish()) {
                 if !self.handle_data(id, first, data.expect("a copy reads every range"), cx) {
                     writer.backlog.retry_at = Some(now + RETRY_DELAY);
