@@ -26,7 +26,7 @@ pub(crate) struct Purgatory<T> {
     acks: [VecDeque<(AckPoint, RequestId)>; 2],
     /// Waiters for new records, with the partition's index in the request.
     watches: BTreeMap<(PartitionId, RequestId), usize>,
-    reads: BTreeMap<ReadId, ReadWaiter>,
+    reads: IdMap<ReadId, ReadWaiter>,
     proposals: BTreeMap<ProposalId, Vec<RequestId>>,
     bytes: usize,
 }
@@ -70,7 +70,7 @@ impl<T> Default for Purgatory<T> {
             deadlines: Deadlines::default(),
             acks: [const { VecDeque::new() }; 2],
             watches: BTreeMap::new(),
-            reads: BTreeMap::new(),
+            reads: IdMap::default(),
             proposals: BTreeMap::new(),
             bytes: 0,
         }

@@ -304,7 +304,11 @@ impl Reads {
         job.is_follower = owner.is_copy();
         job.is_read_committed = is_read_committed && from < partition.producers.transactional_end;
 
-        self.read_segment(partition, job, cx);
+        if job.pool.is_some() {
+            self.backlog.unstarted.push_back(job);
+        } else {
+            self.read_segment(partition, job, cx);
+        }
         Read::Pending(id)
     }
 

@@ -1169,9 +1169,9 @@ impl LogStore {
     #[inline(never)]
     fn poll_backlog_reads(&mut self, actions: &mut Vec<Action>) {
         self.reads.poll_backlog(&self.partitions, &self.journal, context!(Read, self, actions));
-        while let Some((id, is_follower)) = self.reads.next_backlog_result() {
+        while let Some((id, is_follower)) = self.reads.next_backlog_job() {
             let before = self.events.reads.len();
-            self.reads.handle_backlog_result(&self.partitions[id], context!(Read, self, actions));
+            self.reads.advance_backlog_job(&self.partitions[id], context!(Read, self, actions));
             self.count_reads(id, is_follower, before);
         }
     }

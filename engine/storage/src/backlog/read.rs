@@ -44,7 +44,7 @@ pub(crate) const REGION_BYTES: u64 = 1 << 20;
 /// The cost that the fetches, and that the copier, may have per iteration. A produce request waits for several iterations.
 const ITERATION_COST: RangeInclusive<usize> = 128 << 10..=1 << 20;
 /// The longer the iterations take for other work, the more is allowed, so that a busy shard still serves its readers.
-const COST_PER_MICROSECOND: usize = 128;
+const COST_PER_MICROSECOND: usize = 64;
 /// The most journal files that a round has open.
 const OPEN_FILES_MAX: usize = 2;
 

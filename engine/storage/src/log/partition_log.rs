@@ -804,10 +804,9 @@ impl PartitionLog {
         }
 
         let batches = self.tail.batches();
-        let last_visible = self.tail.find(bound).checked_sub(1).and_then(|at| batches.get(at));
         let first = if self.is_cached(from) { batches.get(self.tail.find(from)) } else { None };
         if let Some(first) = first
-            && let Some(last) = last_visible
+            && let Some(last) = self.tail.find(bound).checked_sub(1).and_then(|at| batches.get(at))
             && first.segment == last.segment
         {
             return last.end() - first.position;

@@ -334,20 +334,22 @@ impl Tail {
     /// Gallops backwards from the newest batch: most lookups are near the log end, where the CPU cache is warm.
     pub fn find(&self, offset: Offset) -> usize {
         let is_before = |batch: &Batch| batch.last_offset < offset;
-        let (skipped, batches) = match self.batches.as_slices() {
-            (older, newer) if newer.first().is_some_and(is_before) => (older.len(), newer),
-            (older, _) => (0, older),
-        };
 
-        let mut end = batches.len();
+        let mut end = self.batches.len();
         let mut step = 1;
-        while step <= end && !is_before(&batches[end - step]) {
+        while step <= end && !is_before(&self.batches[end - step]) {
             end -= step;
             step *= 2;
         }
 
-        let start = (end + 1).saturating_sub(step);
-        skipped + start + batches[start..end].partition_point(is_before)
+        // The result is less than a step before `end`.
+        while step > 1 {
+            step /= 2;
+            if step <= end && !is_before(&self.batches[end - step]) {
+                end -= step;
+            }
+        }
+        end
     }
 
     /// Returns the end of the batches from index `start` on that satisfy `is_in_run`, which must hold for a prefix.

@@ -18,7 +18,7 @@ use crate::journal::Journal;
 use crate::log::partition_log::PartitionLog;
 use crate::log_table::LogTable;
 use crate::submit::Io;
-use crate::{Fetched, PartitionId};
+use crate::{Fetched, PartitionId, ReadId};
 
 /// The most spans of one job. In a pool, later ones would be beyond the stretch.
 const JOB_SPANS_MAX: usize = 8;
@@ -33,14 +33,16 @@ const ROUNDS_MAX: usize = 64;
 const STRETCH_DIVISOR: u64 = 4;
 const STRETCH_BYTES_MIN: u64 = 1 << 20;
 const STRETCH_BYTES_MAX: u64 = 16 << 20;
-/// Scanning this many verified bytes costs as much as verifying and copying one.
-const SCANNED_BYTES_PER_COST: usize = 4;
+/// The [cost](RunningRound::poll_step) of starting a job, and of ending it. Scanning a byte costs a half.
+const JOB_COST: usize = 1 << 10;
 /// The first read of a pool's job that has only an index entry: the default `index.interval.bytes`. Later ones double.
 const SEEK_BYTES: u64 = 4 << 10;
 
 /// The jobs that read from the journal.
 #[derive(Debug, Default)]
 pub(super) struct BacklogReads {
+    /// The jobs of pools that have yet to find their position. A fetch may have thousands.
+    pub(super) unstarted: VecDeque<ReadJob>,
     waiting: VecDeque<ReadJob>,
     /// Each round, with the job of each request unless that was cancelled.
     rounds: VecDeque<(RunningRound, Vec<Option<ReadJob>>)>,
@@ -51,9 +53,9 @@ pub(super) struct BacklogReads {
     stretch_bytes: u64,
     /// The number of rounds, from the front, that were not polled since the last completion.
     unpolled: usize,
-    /// For the rounds and for the scans.
+    /// For the rounds, and for starting and scanning jobs.
     round_budget: CpuBudget,
-    scan_budget: CpuBudget,
+    job_budget: CpuBudget,
     /// Total since startup.
     pub(super) read_bytes: u64,
 }
@@ -71,18 +73,25 @@ impl BacklogReads {
 
     #[inline]
     pub(super) fn is_idle(&self) -> bool {
-        self.rounds.is_empty() && self.waiting.is_empty() && self.done.is_empty() && self.ahead.is_idle()
+        self.rounds.is_empty() && self.waiting.is_empty() && !self.has_job_steps() && self.ahead.is_idle()
     }
 
     /// Returns the time at which a poll would make progress without a completion.
     #[inline]
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        (self.can_begin_round() || self.unpolled > 0 || !self.done.is_empty()).then_some(Instant::ZERO)
+        (self.can_begin_round() || self.unpolled > 0 || self.has_job_steps()).then_some(Instant::ZERO)
+    }
+
+    #[inline]
+    fn has_job_steps(&self) -> bool {
+        !self.done.is_empty() || !self.unstarted.is_empty()
     }
 
     #[inline]
     fn can_begin_round(&self) -> bool {
-        !self.waiting.is_empty() && self.done.is_empty() && self.rounds.len() < self.rounds_max
+        let Some(first) = self.waiting.front() else { return false };
+        let is_pool_complete = self.unstarted.front().is_none_or(|next| next.pool_id() != first.pool_id());
+        is_pool_complete && self.done.is_empty() && self.rounds.len() < self.rounds_max
     }
 
     pub(super) fn memory(&self) -> usize {
@@ -101,7 +110,15 @@ impl BacklogReads {
             *len = (*len).min(*seek_bytes);
             *seek_bytes = 2 * *len;
         }
-        self.waiting.push_back(job);
+
+        // The jobs of a pool must stay adjacent, although they arrive over several polls.
+        if job.pool.is_some() { self.waiting.push_back(job) } else { self.waiting.insert(self.before_open_pool(), job) }
+    }
+
+    /// Returns the number of waiting jobs before those of the pool that is being started.
+    fn before_open_pool(&self) -> usize {
+        let open = self.unstarted.front().and_then(ReadJob::pool_id);
+        self.waiting.partition_point(|job| open.is_none() || job.pool_id() != open)
     }
 
     /// Handles the completion of an operation on the journal. Returns the result of any other.
@@ -120,8 +137,10 @@ impl BacklogReads {
     /// Removes and returns the jobs of a partition.
     pub(super) fn take_jobs(&mut self, id: PartitionId) -> Vec<ReadJob> {
         let mut jobs = Vec::new();
-        for job in core::mem::take(&mut self.waiting) {
-            if job.partition == id { jobs.push(job) } else { self.waiting.push_back(job) }
+        for queue in [&mut self.unstarted, &mut self.waiting] {
+            for job in core::mem::take(queue) {
+                if job.partition == id { jobs.push(job) } else { queue.push_back(job) }
+            }
         }
         for (job, data) in core::mem::take(&mut self.done) {
             if job.partition == id { jobs.push(job) } else { self.done.push_back((job, data)) }
@@ -135,7 +154,7 @@ impl BacklogReads {
     /// Starts a round for the first waiting job and the rest of its pool.
     fn begin_round(&mut self, partitions: &LogTable, block: usize) {
         let first = self.waiting.pop_front().expect("a job is waiting");
-        let pool = first.pool.map(|member| member.pool);
+        let pool = first.pool_id();
         let min_one_batch = first.needs_batch();
         let list_bytes_of = |request: &RangeRequest| request.spans.iter().map(|it| u64::from(it.list.len)).sum::<u64>();
 
@@ -143,7 +162,7 @@ impl BacklogReads {
         let mut requests = vec![first.range_request(partitions)];
         let mut list_bytes = list_bytes_of(&requests[0]);
         let mut jobs = vec![Some(first)];
-        let can_join = |job: &mut ReadJob| job.pool.map(|member| member.pool) == pool && !job.needs_batch();
+        let can_join = |job: &mut ReadJob| job.pool_id() == pool && !job.needs_batch();
         while list_bytes < ROUND_LIST_BYTES_MAX
             && let Some(job) = self.waiting.pop_front_if(can_join)
         {
@@ -161,7 +180,7 @@ impl BacklogReads {
 
     fn poll(&mut self, now: Instant, partitions: &LogTable, journal: &Journal, io: &mut Io<'_>) {
         self.round_budget.renew(now);
-        self.scan_budget.renew(now);
+        self.job_budget.renew(now);
         while self.can_begin_round() {
             self.begin_round(partitions, io.block);
         }
@@ -209,6 +228,10 @@ impl ReadJob {
         (position, if self.pool.is_some() { self.request().1 as u64 } else { len })
     }
 
+    fn pool_id(&self) -> Option<ReadId> {
+        self.pool.map(|member| member.pool)
+    }
+
     /// Returns whether the job's round must return a batch for it.
     fn needs_batch(&self) -> bool {
         self.pool.is_none() || self.request().2
@@ -238,19 +261,40 @@ impl Reads {
         self.backlog.poll(self.now, partitions, journal, &mut cx.io);
     }
 
-    /// Returns the partition of the next job that scans its bytes in this poll, and whether it reads for a follower.
-    pub(crate) fn next_backlog_result(&self) -> Option<(PartitionId, bool)> {
-        let (job, _) = self.backlog.done.front()?;
-        (!self.backlog.scan_budget.is_spent()).then_some((job.partition, job.is_follower))
+    /// Returns the partition of the next job that starts or scans its bytes in this poll, and whether it reads for a follower.
+    pub(crate) fn next_backlog_job(&self) -> Option<(PartitionId, bool)> {
+        let job = self.backlog.done.front().map(|(job, _)| job).or(self.backlog.unstarted.front())?;
+        (!self.backlog.job_budget.is_spent()).then_some((job.partition, job.is_follower))
     }
 
-    /// Continues the job of [`Self::next_backlog_result`].
-    pub(crate) fn handle_backlog_result(&mut self, p: &PartitionLog, cx: &mut ReadContext<'_>) {
-        let (mut job, result) = self.backlog.done.pop_front().expect("a job has its bytes");
+    /// Continues the job of [`Self::next_backlog_job`].
+    pub(crate) fn advance_backlog_job(&mut self, p: &PartitionLog, cx: &mut ReadContext<'_>) {
+        if let Some((job, result)) = self.backlog.done.pop_front() {
+            return self.handle_backlog_result(p, job, result, cx);
+        }
+
+        let job = self.backlog.unstarted.pop_front().expect("a job can advance");
+        self.backlog.job_budget.charge(JOB_COST);
+        if job.file_generation != p.compaction.file_generation {
+            self.restart(p, job, cx);
+        } else if is_deleted(p, job.segment) {
+            self.handle_deleted_segment(p, job, cx);
+        } else {
+            self.read_segment(p, job, cx);
+        }
+    }
+
+    fn handle_backlog_result(
+        &mut self,
+        p: &PartitionLog,
+        mut job: ReadJob,
+        result: RangeData,
+        cx: &mut ReadContext<'_>,
+    ) {
         let is_outdated = result.is_outdated(&p.backlog);
         let RangeData { bytes: data, error, is_verified, .. } = result;
         let (position, _) = job.data_range();
-        self.backlog.scan_budget.charge(data.len() / if is_verified { SCANNED_BYTES_PER_COST } else { 1 });
+        self.backlog.job_budget.charge(JOB_COST + data.len() / 2);
         if data.is_empty() && !job.needs_batch() {
             return cx.events.reads.push((job.id, Ok(Fetched::empty())));
         }

@@ -315,9 +315,19 @@ impl Copier {
         let mut logs = Vec::new();
         let mut requests = Vec::new();
         for (id, at) in candidates {
-            let request = RangeRequest::for_copy(&cx.partitions[id].backlog, at, share.min(WRITE_BYTES_MAX));
+            let mut request = RangeRequest::for_copy(&cx.partitions[id].backlog, at, share.min(WRITE_BYTES_MAX));
             bytes += request.range.end - request.range.start;
-            if let Some(data) = SpanData::from_tail(&cx.partitions[id], &request.spans) {
+            let mut cached = SpanData::from_tail(&cx.partitions[id], &request.spans);
+
+            // The first span of a segment may have a producer snapshot, which only the journal has.
+            if request.spans.iter().any(|span| span.files().is_some())
+                && cached.take().is_some()
+                && !self.failures.contains_key(&id)
+            {
+                request = RangeRequest::for_files(request.spans[0]);
+            }
+
+            if let Some(data) = cached {
                 self.push_ready(id, data);
             } else {
                 read_bytes += request.range.end - request.range.start;
@@ -361,6 +371,15 @@ impl Copier {
         }
         if first.is_merged() {
             cx.tails.update(log, |log, _| log.backlog.replace(at..at + 1, &data.spans));
+            return true;
+        }
+
+        // Only the files were read. If the batches were evicted meanwhile, the next round reads both.
+        if data.bytes.is_empty() && first.bytes() > 0 {
+            if let Some(mut cached) = SpanData::from_tail(log, &[first]) {
+                cached.files = data.files;
+                self.push_ready(id, cached);
+            }
             return true;
         }
 

@@ -29,6 +29,8 @@ use crate::{Durability, PartitionId};
 
 /// Maximum blocked partitions skipped per poll. A whole topic may be waiting for its predecessor's directories to go.
 const SKIPPED_MAX: usize = 64;
+/// The bytes of extent lists after which a poll ends. They describe 3,000 batches, which takes about a millisecond.
+const POLL_LIST_BYTES_MAX: u32 = 32 << 10;
 /// Smaller tails are carried instead of written, while the pass's carry budget lasts.
 const WRITE_THRESHOLD_BYTES: u64 = 256 << 10;
 /// Tails of up to this many blocks get a larger carry budget.
@@ -192,9 +194,11 @@ impl Pass {
             self.carried_durable = self.carried_bytes;
         }
 
-        // Skipped partitions and carried entries both wait for I/O, whose completion triggers another poll.
+        // Skipped partitions, lists and carried entries all wait for I/O, whose completion triggers another poll.
         let mut skipped = VecDeque::new();
+        let list_bytes_max = writer.list_bytes + POLL_LIST_BYTES_MAX;
         while writer.has_capacity(cx)
+            && writer.list_bytes < list_bytes_max
             && skipped.len() < SKIPPED_MAX
             && self.carried_bytes - self.carried_durable < CARRY_IN_FLIGHT_BYTES
             && let Some(id) = self.queue.pop_front()

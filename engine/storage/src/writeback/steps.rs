@@ -127,7 +127,7 @@ pub(crate) fn write_back_steps(
 pub(crate) struct SpanData {
     pub(crate) spans: Vec<Span>,
     blocks: Buffers,
-    files: SpanFiles,
+    pub(super) files: SpanFiles,
 }
 
 impl SpanData {
@@ -136,11 +136,12 @@ impl SpanData {
         self.spans.iter().map(Span::bytes).sum()
     }
 
-    /// Takes the contents of `spans` from the log's tail, if that has all of them.
+    /// Takes the batches of `spans`, without their files, from the log's tail, if that has all of them.
     pub(super) fn from_tail(log: &PartitionLog, spans: &[Span]) -> Option<Self> {
         let first = spans[0];
-        let has_only_batches = |span: &Span| !span.is_merged() && !span.seals && span.files().is_none();
-        if !spans.iter().all(has_only_batches) || !log.tail.has_batch_at(first.segment, first.start.into()) {
+        if spans.iter().any(|span| span.is_merged() || span.seals)
+            || !log.tail.has_batch_at(first.segment, first.start.into())
+        {
             return None;
         }
 

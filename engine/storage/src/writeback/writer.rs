@@ -32,7 +32,7 @@ use crate::{PartitionId, StorageError};
 
 /// An active segment's index files are appended to after one to two times this many entries.
 const INDEX_ENTRIES_BUFFERED: usize = 256;
-/// Approximate limit on the extent lists that are not yet durable, in bytes. It also bounds the work of one poll.
+/// Approximate limit on the extent lists that are not yet durable, in bytes.
 const LIST_BYTES_MAX: u32 = 256 << 10;
 /// A `syncfs` is due after this many writes, or once they have the tail cache's size divided by this.
 const UNSYNCED_WRITES_MAX: usize = 1024;
@@ -182,7 +182,7 @@ pub(super) struct SegmentWriter {
     syncing: Option<(OpId, Vec<Write>)>,
     /// The deferred writes that wait only for the journal, and the size of their lists.
     journaling: VecDeque<(JournaledSpan, Write)>,
-    list_bytes: u32,
+    pub(super) list_bytes: u32,
     ended: VecDeque<(PartitionId, Outcome)>,
     foreign_dir: ForeignDir,
     /// The bytes from the backlog since startup.
