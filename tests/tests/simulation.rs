@@ -181,8 +181,8 @@ fn every_record_with_an_intact_copy_is_delivered() {
     check_seeds(&["--scenario", "all-replicas-corrupt"], 3, by_tier(4, 4, 200));
     check_seeds(&["--scenario", "corrupt-journals"], 3, by_tier(4, 4, 40));
 
-    // A replica of an internal topic is ahead, and a last commit is corrupt.
-    for seed in [109, 147] {
+    // A replica of an internal topic is ahead, and a last commit is corrupt. In the others, it looks torn on the only candidate.
+    for seed in [109, 147, 309, 333, 1041, 1061] {
         check_seeds(&["--scenario", "corrupt-journals"], seed, 1);
     }
 }

@@ -152,12 +152,28 @@ impl<'a> Recovery<'a> {
 
     /// Reports a loss that an earlier start accepted and no registration has made known.
     fn read_repair_marker(&mut self) -> Result<(), StartError> {
-        if self.repair.is_cluster && repair_marker::exists(self.disk).map_err(start_error)? {
+        if !self.repair.is_cluster {
+            return Ok(());
+        }
+
+        // An unreadable extent is unknown, which leaves the election to the operator.
+        self.repair.earlier_ends = repair_marker::read_extent(self.disk, &mut self.ids).unwrap_or_default();
+        if repair_marker::exists(self.disk).map_err(start_error)? {
+            self.repair.has_unreported_loss = true;
             // The process that created it may have died before syncing it.
-            self.repair.has_lost_files = true;
             self.record_loss(None)?;
         }
         Ok(())
+    }
+
+    /// Records the extent of the losses for later starts, if it is known.
+    fn write_loss_extent(&mut self) {
+        if self.report.needs_repair && !self.repair.has_lost_files {
+            let steps = repair_marker::extent_steps(&self.repair.lost_ends, &mut self.ids);
+            if let Err(error) = run_chain(self.disk, steps) {
+                self.report.warn(format!("cannot record the extent of the loss: {error}"));
+            }
+        }
     }
 
     /// Logs and records the loss that `message` describes.

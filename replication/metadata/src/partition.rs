@@ -273,7 +273,7 @@ pub(crate) struct Transition<'a> {
     offset: u64,
     /// See [`crate::MetadataImage::tracks_recovery`].
     tracks_recovery: bool,
-    /// Whether an election waits for the ELR members that are not available.
+    /// Whether an election waits for the ELR members and corrupt replicas that are not available, and for repairs.
     awaits_absent: bool,
     bumps_leader_epoch: bool,
     bumps_partition_epoch: bool,
@@ -473,7 +473,8 @@ impl<'a> Transition<'a> {
         self.new.replicas.iter().copied().filter(|id| members.contains(id) && self.is_available(*id)).collect()
     }
 
-    /// Lets the most complete available ELR member take over from an empty ISR, unless logs are still awaited.
+    /// Lets the most complete available ELR member take over from an empty ISR, unless logs are still awaited. A corrupt
+    /// replica with a longer log takes precedence.
     fn elect_from_elr(&mut self) {
         if self.new.elr.is_empty() {
             return self.elect_restored();
@@ -482,20 +483,29 @@ impl<'a> Transition<'a> {
         let PartitionAssignment { elr, recovery, .. } = &self.new;
         let available = self.available(elr);
         let corrupt = self.available(&recovery.corrupt);
-        let must_compare = self.tracks_recovery && elr.len() + corrupt.len() > 1;
+        let has_absent = available.len() < elr.len() || recovery.restorable().any(|id| !corrupt.contains(&id));
+        let must_compare = self.tracks_recovery && (has_absent || elr.len() + corrupt.len() > 1);
         let lacks_report = available.iter().chain(&corrupt).any(|id| recovery.log(*id).is_none());
-        if must_compare && (lacks_report || (self.awaits_absent && available.len() < elr.len())) {
+        if must_compare && (lacks_report || (self.awaits_absent && has_absent)) {
             return;
         }
 
-        let Some(leader) = recovery.most_complete(&available) else { return };
+        let Some(mut leader) = recovery.most_complete(&available) else { return };
+        if let Some(longer) = recovery.longer_than(leader, &corrupt, self.awaits_absent) {
+            if recovery.log(longer).is_some_and(|log| log.has_gaps) {
+                return;
+            }
+            leader = longer;
+        }
+
         if must_compare && available.len() == 1 {
             self.new.recovery.keep_longer_logs(leader);
         }
+        self.new.recovery.forget_replica(leader);
         self.expand_isr(leader);
     }
 
-    /// Ends an outage in which all replicas have lost records, once one has got them back from the others.
+    /// Ends an outage in which all candidates have lost records, once a replica has got them back from the others.
     fn elect_restored(&mut self) {
         if let Some(id) = self.new.recovery.restored(&self.new.replicas)
             && self.is_available(id)

@@ -19,8 +19,12 @@ encoded! {
         pub end: i64,
         /// The leader epoch of the last record, or -1.
         pub last_epoch: LeaderEpoch,
+        /// The leader epoch before that, or -1, and its end offset.
+        pub previous_epoch: (LeaderEpoch, i64),
         /// Whether batches between the start and the end may be lost.
         pub has_gaps: bool,
+        /// Whether a repair may yet bring them back.
+        pub is_repairing: bool,
         /// The end that a corrupt log is known to have had, or [`i64::MAX`] if the extent of its loss is unknown.
         pub former_end: i64,
     }
@@ -28,11 +32,29 @@ encoded! {
 
 impl LogRange {
     /// A log that has never had a record.
-    pub const EMPTY: Self =
-        Self { start: 0, end: 0, last_epoch: LeaderEpoch(-1), has_gaps: false, former_end: i64::MAX };
+    pub const EMPTY: Self = Self {
+        start: 0,
+        end: 0,
+        last_epoch: LeaderEpoch(-1),
+        previous_epoch: (LeaderEpoch(-1), 0),
+        has_gaps: false,
+        is_repairing: false,
+        former_end: i64::MAX,
+    };
 
     fn offset_count(self) -> i64 {
         self.end.saturating_sub(self.start)
+    }
+
+    /// Returns whether `other` is known to be a prefix of this log, apart from gaps and deleted records.
+    ///
+    /// A more recent log need not continue `other`, whose records a later leader may have committed without appending any.
+    fn continues(self, other: Self) -> bool {
+        if other.offset_count() == 0 {
+            return other.end <= self.end;
+        }
+        let epochs = [self.previous_epoch, (self.last_epoch, self.end)];
+        epochs.iter().any(|&(epoch, end)| epoch == other.last_epoch && other.end <= end)
     }
 }
 
@@ -111,19 +133,39 @@ impl RecoveryState {
         }
     }
 
-    /// If all `replicas` are corrupt, returns one that has got back every record which any of them is known to have had.
+    /// Iterates over the corrupt replicas that can be elected without the operator once they are repaired.
+    pub(crate) fn restorable(&self) -> impl Iterator<Item = BrokerId> {
+        self.corrupt.iter().copied().filter(|id| !self.overruled.contains(id))
+    }
+
+    /// Returns the corrupt replica among `available` that should lead in place of `candidate`, possibly after its repair.
+    ///
+    /// Its further records may be committed, since the candidate may have lost them unnoticed.
+    #[must_use]
+    pub fn longer_than(&self, candidate: BrokerId, available: &[BrokerId], may_wait: bool) -> Option<BrokerId> {
+        let shorter = self.log(candidate)?;
+        let is_longer = |id: &BrokerId| {
+            let log = self.log_or_empty(*id);
+            let is_usable = log.former_end < i64::MAX && (!log.has_gaps || (log.is_repairing && may_wait));
+            is_usable && log.end > shorter.end && log.continues(shorter)
+        };
+        self.most_recent_preferring_whole(self.restorable().filter(|id| available.contains(id)).filter(is_longer))
+    }
+
+    /// If corruption has left no candidate, returns a replica with every record that the corrupt ones are known to have had.
     pub(crate) fn restored(&self, replicas: &[BrokerId]) -> Option<BrokerId> {
-        if !replicas.iter().all(|id| self.corrupt.contains(id)) || !self.missing_directories.is_empty() {
+        if replicas.iter().any(|id| self.log(*id).is_none()) || !self.missing_directories.is_empty() {
             return None;
         }
 
-        let mut ordered = replicas.to_vec();
-        ordered.sort_by_key(|id| self.log_or_empty(*id).has_gaps);
-        let best = self.most_recent(&ordered)?;
+        // The last candidate is among the corrupt replicas. An intact one may have left the ISR only during the outage.
+        let newest = self.log(self.most_recent(&self.corrupt)?)?;
+        let continuing = replicas.iter().copied().filter(|id| self.log_or_empty(*id).continues(newest));
+        let best = self.most_recent_preferring_whole(continuing)?;
 
         let log = self.log(best)?;
-        let is_covered = |id: &BrokerId| self.log(*id).is_some_and(|other| other.former_end <= log.end);
-        (!log.has_gaps && replicas.iter().all(is_covered)).then_some(best)
+        let is_covered = |id: &BrokerId| self.log_or_empty(*id).former_end <= log.end;
+        (!log.has_gaps && self.corrupt.iter().all(is_covered)).then_some(best)
     }
 
     /// Has the `others` compare their logs with that of a leader which was corrupt and ahead. They may have the gaps of the previous
@@ -140,6 +182,13 @@ impl RecoveryState {
         // A corrupt log may have lost its beginning, so its end says little. It must span more offsets to be chosen.
         let finalists = corrupt.into_iter().rev().chain(self.most_recent(&intact));
         finalists.max_by_key(|id| self.log_or_empty(*id).offset_count())
+    }
+
+    /// Like [`Self::most_recent`], but chooses a log without gaps from equal ones.
+    fn most_recent_preferring_whole(&self, replicas: impl Iterator<Item = BrokerId>) -> Option<BrokerId> {
+        let mut ordered: Vec<_> = replicas.collect();
+        ordered.sort_by_key(|id| self.log_or_empty(*id).has_gaps);
+        self.most_recent(&ordered)
     }
 
     /// Compares logs as Raft does. If any candidate has all committed records, so has the most recent one.

@@ -9,6 +9,7 @@ use corelog_storage::log::partition_log::PartitionLog;
 
 use crate::context::ReplicaContext;
 use crate::rejoin::first_possible_gap;
+use crate::repair::Repairs;
 use crate::replica::ReplicaTable;
 
 /// A submission has no response and may be lost, so it is repeated until the metadata shows its effect.
@@ -16,6 +17,8 @@ const RETRY: Micros = Micros::from_millis(500);
 /// The time for which the only running candidate waits for another one if its journal ended in an invalid commit. That was
 /// probably a torn write, but may have been acknowledged and then corrupted. This covers the boot of a server.
 const TORN_JOURNAL_WAIT: Micros = Micros::from_secs(300);
+/// The time for which any other candidate waits for the repair of a longer log.
+const REPAIR_WAIT: Micros = Micros::from_secs(30);
 const REPORTS_PER_RECORD_MAX: usize = 4_096;
 
 /// Returns the reports that elections wait for, and sets [`ReplicaTable::report_at`] if more may follow.
@@ -25,6 +28,7 @@ const REPORTS_PER_RECORD_MAX: usize = 4_096;
 pub(crate) fn collect(
     cx: &ReplicaContext<'_>,
     table: &mut ReplicaTable,
+    repairs: &Repairs,
     registered_at: Instant,
 ) -> Option<MetadataRecord> {
     let now = cx.now.monotonic;
@@ -43,14 +47,22 @@ pub(crate) fn collect(
         table.report_at = Some(now + RETRY);
 
         let is_alone = state.elr.iter().all(|id| *id == broker_id || !cx.image.is_unfenced(*id));
-        let is_in_doubt = is_alone && cx.logs.was_journal_torn() && !cx.accepts_loss(log);
-        let wait = if is_in_doubt { TORN_JOURNAL_WAIT } else { cx.config.replication.session_timeout() };
+        let available = cx.image.available_replicas(topic_id, state);
+        let mut wait = cx.config.replication.session_timeout();
+        if !cx.accepts_loss(log) {
+            if is_alone && cx.logs.was_journal_torn() {
+                wait = TORN_JOURNAL_WAIT;
+            } else if state.recovery.longer_than(broker_id, &available, true).is_some() {
+                wait = wait.max(REPAIR_WAIT);
+            }
+        }
         let has_waited = now >= registered_at + wait;
 
         // The log of an earlier assignment is about to be emptied.
-        let range = if state.has_replica(broker_id, log.assigned_at()) { range_of(log) } else { LogRange::EMPTY };
+        let range =
+            if state.has_replica(broker_id, log.assigned_at()) { range_of(log, repairs) } else { LogRange::EMPTY };
         let is_needed = state.recovery.log(broker_id) != Some(range) || (is_candidate && has_waited);
-        if is_needed && cx.image.available_replicas(topic_id, state).contains(&broker_id) {
+        if is_needed && available.contains(&broker_id) {
             reports.push(LogReport {
                 topic_id,
                 partition: state.index,
@@ -72,13 +84,17 @@ pub(crate) fn collect(
     Some(MetadataRecord::ReportLogs { broker_id, epoch, reports })
 }
 
-pub(crate) fn range_of(log: &PartitionLog) -> LogRange {
+pub(crate) fn range_of(log: &PartitionLog, repairs: &Repairs) -> LogRange {
     let last_epoch = log.epochs().latest().unwrap_or(LogRange::EMPTY.last_epoch);
+    let last_two = log.epochs().starts().last_chunk();
     LogRange {
         start: log.first_offset().0,
         end: log.log_end().0,
         last_epoch,
+        previous_epoch: last_two
+            .map_or(LogRange::EMPTY.previous_epoch, |[previous, last]| (previous.epoch, last.start_offset.0)),
         has_gaps: log.needs_rebuild() || first_possible_gap(log).is_some(),
+        is_repairing: (log.needs_rebuild() || repairs.fills_gap(log.id())) && !repairs.has_unfillable_gap(log.id()),
         former_end: log.former_end().map_or(i64::MAX, |end| end.0),
     }
 }

@@ -55,6 +55,8 @@ struct Task {
     /// It was found intact, and is remembered only to delay the next survey.
     is_intact: bool,
     fills_gap: bool,
+    /// See [`Attempt::is_gap_unfillable`].
+    is_gap_unfillable: bool,
     /// The attempts at the gap that were repeated for a busy source.
     gap_retries: u32,
     /// See [`CorruptSegment::has_failed_task`].
@@ -72,6 +74,8 @@ struct Attempt {
     unrepaired: Vec<UnrepairedRange>,
     /// See [`Search::has_busy_source`].
     has_busy_source: bool,
+    /// Whether a part of the gap has no usable copy, as opposed to a source that is down or busy.
+    is_gap_unfillable: bool,
     /// Whether some records exist only in a copy that this log cannot take them from.
     has_incompatible_copy: bool,
 }
@@ -252,6 +256,11 @@ impl Repairs {
         self.tasks_of(id).any(|task| task.fills_gap)
     }
 
+    /// Returns whether the last attempt at a gap of a replica has shown that waiting will not fill it.
+    pub(crate) fn has_unfillable_gap(&self, id: PartitionId) -> bool {
+        self.tasks_of(id).any(|task| task.is_gap_unfillable)
+    }
+
     /// Returns whether an offline replica must stay so: readers would skip its gaps, and a truncation would interrupt its repair.
     pub(crate) fn keeps_offline(&self, id: PartitionId) -> bool {
         self.tasks_of(id).any(|task| task.fills_gap || task.has_failed_task)
@@ -334,6 +343,7 @@ impl Repairs {
                     search: None,
                     unrepaired: Vec::new(),
                     has_busy_source: false,
+                    is_gap_unfillable: false,
                     has_incompatible_copy: false,
                 });
                 return;
@@ -422,6 +432,7 @@ impl Repairs {
         let retries_gap = attempt.has_busy_source && !is_leaderless && task.gap_retries < PATIENT_ATTEMPTS;
         task.gap_retries += u32::from(retries_gap);
         task.fills_gap &= !fills_gap || ((is_leaderless || retries_gap) && *outcome == RepairOutcome::Unchanged);
+        task.is_gap_unfillable = task.fills_gap && attempt.is_gap_unfillable;
         task.has_failed_task &= awaits_source;
         let unrepaired = if let RepairOutcome::Failed(_) = outcome {
             known_holes(cx.logs.partition(id), segment)
@@ -560,6 +571,7 @@ impl Attempt {
         let Search { missing_end: end, is_lost, .. } = *search;
         let from = search.wanted.from;
         self.has_busy_source |= search.has_busy_source;
+        self.is_gap_unfillable = search.wanted.is_gap() && (is_lost || search.has_incompatible_copy);
 
         // The replica manager decides about a gap that stays, unless it is in all replicas and so prevents an election.
         let is_leaderless = assignment(cx, log).is_some_and(|it| it.leader.is_none());

@@ -778,7 +778,7 @@ impl Replicas {
         let mut records = self.poll_proposals(cx);
         if self.table.report_at.take_if(|at| *at <= cx.now.monotonic).is_some() {
             let registered_at = self.registered_at.expect("only a registered broker reports");
-            records.extend(log_reports::collect(cx, &mut self.table, registered_at));
+            records.extend(log_reports::collect(cx, &mut self.table, &self.repairs, registered_at));
         }
         records.extend(transfers);
         if self.repairs.poll_at.is_some_and(|at| at <= cx.now.monotonic) {
@@ -1101,7 +1101,7 @@ impl Replicas {
 
                 let may_discard = cx.accepts_loss(log) || state.recovery.overruled.contains(&broker_id);
                 if rejoin::is_ahead(log, &outline, state.recovery.unclean_epoch) && !may_discard {
-                    let log = log_reports::range_of(log);
+                    let log = log_reports::range_of(log, &self.repairs);
                     let report =
                         LogReport { topic_id, partition, leader_epoch: state.leader_epoch, log, has_waited: false };
                     records.push(MetadataRecord::ReportLogs { broker_id, epoch, reports: [report].into() });

@@ -207,6 +207,7 @@ impl DataDirectory {
             logs.push(builder.build(recovery, shard, &mut unclaimed, ids)?);
         }
         unclaimed.finish(recovery, image)?;
+        recovery.write_loss_extent();
         Ok(logs)
     }
 

@@ -4,7 +4,7 @@
 //! their other records and fetch the lost ones. If it is unknown which are affected, also after a restart
 //! before the loss was reported, all replicas of this broker are. Lost metadata is never accepted automatically.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 use corelog_base::config::BrokerConfig;
@@ -14,6 +14,7 @@ use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_wire::ids::TopicId;
 
 use crate::log::partition_log::PartitionLog;
+use crate::repair_marker::LostEnds;
 
 /// The partitions that a loss may affect.
 #[derive(Clone, Copy)]
@@ -38,8 +39,11 @@ pub(super) struct RepairPolicy {
     is_loss_unbounded: bool,
     /// Whether more is lost than commits within a journal: files, or the end of a journal.
     pub(super) has_lost_files: bool,
-    /// For each partition, the end of the lost batches that an entry header or a high watermark reveals.
-    lost_ends: BTreeMap<(TopicId, i32), Offset>,
+    pub(super) lost_ends: LostEnds,
+    /// The extent of the losses that earlier starts have found, if it is known.
+    pub(super) earlier_ends: Option<LostEnds>,
+    /// Whether no registration has reported one of those.
+    pub(super) has_unreported_loss: bool,
 }
 
 /// The most replicas that a registration lists as lost.
@@ -83,10 +87,18 @@ impl RepairPolicy {
         *known = end.max(*known);
     }
 
-    /// Returns [`PartitionLog::former_end`].
-    pub(super) fn former_end(&self, log: &PartitionLog) -> Option<Offset> {
-        let lost_end = self.lost_ends.get(&(log.topic_id(), log.index())).copied().unwrap_or_default();
-        (!self.has_lost_files).then_some(lost_end.max(log.high_watermark_hint))
+    /// Returns [`PartitionLog::former_end`]. That includes an earlier loss if the metadata still lists the replica as corrupt.
+    pub(super) fn former_end(&mut self, log: &PartitionLog, is_listed: bool) -> Option<Offset> {
+        let key = (log.topic_id(), log.index());
+        let earlier_end = self.earlier_ends.as_ref().map_or(Some(Offset::MAX), |ends| ends.get(&key).copied());
+        if let Some(end) = earlier_end
+            && (is_listed || self.has_unreported_loss)
+        {
+            self.record_lost_end(key, end);
+        }
+
+        let lost_end = self.lost_ends.get(&key).copied().unwrap_or_default();
+        (!self.has_lost_files && lost_end < Offset::MAX).then_some(lost_end.max(log.high_watermark_hint))
     }
 
     /// Returns whether this is a cluster node whose metadata is recovered.

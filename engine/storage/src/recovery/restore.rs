@@ -97,12 +97,10 @@ impl StoreBuilder<'_> {
             report_lost_backlog(recovery, logs.partition(id), &lost_files);
             logs.account_recovered(id);
 
-            // Only the start that finds a loss knows its extent.
             let log = logs.partition_mut(id);
             let state = image.partition(log.topic_id(), PartitionIndex(log.index()));
-            if state.is_some_and(|it| !it.recovery.corrupt.contains(&BrokerId(config.node_id))) {
-                log.former_end = recovery.repair.former_end(log);
-            }
+            let is_listed = state.is_some_and(|it| it.recovery.corrupt.contains(&BrokerId(config.node_id)));
+            log.former_end = recovery.repair.former_end(log, is_listed);
         }
 
         if recovery.report.needs_repair {

@@ -86,7 +86,15 @@ fn released_encodings_are_unchanged() {
 fn recovery_records() -> [(&'static str, MetadataRecord); 3] {
     let partition = PartitionIndex(1);
     let broker_id = BrokerId(2);
-    let log = LogRange { start: 3, end: 4, last_epoch: LeaderEpoch(5), has_gaps: true, former_end: 7 };
+    let log = LogRange {
+        start: 3,
+        end: 4,
+        last_epoch: LeaderEpoch(5),
+        previous_epoch: (LeaderEpoch(2), 1),
+        has_gaps: true,
+        is_repairing: false,
+        former_end: 7,
+    };
     let reports = vec![LogReport { topic_id: TOPIC, partition, leader_epoch: LeaderEpoch(6), log, has_waited: true }];
     let epoch = BrokerEpoch(11);
     let ranges = vec![crate::UnrepairedRange { start: 3, end: 4, is_lost: true }];

@@ -179,6 +179,12 @@ fn replicas_with_corrupt_journals_fill_their_gaps_from_each_other() {
         flip_bit(cluster.node(id), &expected[5 * id as usize]);
     }
 
+    // Two of them report their losses, and restart before the election.
+    restart_together(&mut cluster, &[1, 2]);
+    for id in [1, 2] {
+        cluster.node_mut(id).kill();
+    }
+
     restart_together(&mut cluster, &replicas);
     let mut client = client_of(&cluster, 1);
     client.wait_in_sync("t", 3);

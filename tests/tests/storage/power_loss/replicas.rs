@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 
+use corelog_base::config::BrokerConfig;
 use corelog_base::io::{Disk, Step};
 use corelog_base::types::{LeaderEpoch, Micros, Now, Offset};
 use corelog_shard::recovery::{StartOptions, recover, run_chain};
@@ -146,12 +147,16 @@ fn unexplained_directory_of_a_live_topic_is_quarantined() {
     assert!(matches!(&kept[..], [path] if path.starts_with("topics/stray.")), "{kept:?}");
 }
 
-/// Recovers in cluster mode. Returns whether the node needs repair, or the error.
-fn recover_in_cluster(disk: &mut FaultDisk, options: &StartOptions) -> Result<bool, String> {
+fn cluster_config() -> BrokerConfig {
     let mut config = Store::config();
     config.set("corelog.peer.listener", "127.0.0.1:9093").unwrap();
     config.derive_cluster("localhost").unwrap();
-    recover(disk, config, options).map(|(_, report)| report.needs_repair).map_err(|error| error.message)
+    config
+}
+
+/// Recovers in cluster mode. Returns whether the node needs repair, or the error.
+fn recover_in_cluster(disk: &mut FaultDisk, options: &StartOptions) -> Result<bool, String> {
+    recover(disk, cluster_config(), options).map(|(_, report)| report.needs_repair).map_err(|error| error.message)
 }
 
 /// Returns a disk whose partition 0 has records in its segments and, after several checkpoints, in the journal.
@@ -195,6 +200,28 @@ const LOSSES: [Loss; 4] = [
     ("checkpoints", |disk| corrupt_files(disk, "shard-0/checkpoint", |bytes| bytes.fill(0xa5))),
     ("shard directory", |disk| remove_dir(disk, "shard-0")),
 ];
+
+#[test]
+fn later_starts_know_the_extent_of_a_loss_only_if_the_first_did() {
+    let (intact, now) = killed_disk(true);
+    let restart = |disk: &mut FaultDisk| {
+        // The change of the shard count removes the corrupt journal.
+        let (node, _) = recover(disk, cluster_config(), &Store::options(now, 2)).unwrap();
+        *disk = disk.restart(0);
+        node.logs.iter().find_map(|(_, logs)| logs.partition(logs.find(TOPIC, 0)?).former_end())
+    };
+
+    for (name, lose) in LOSSES {
+        let mut disk = intact.clone();
+        lose(&mut disk);
+        let end = restart(&mut disk);
+        assert_eq!(end.is_some(), name == "journal entry");
+        assert_eq!([restart(&mut disk), restart(&mut disk)], [end; 2], "{name}");
+
+        corrupt_files(&mut disk, repair_marker::EXTENT_PATH, |bytes| bytes[0] ^= 1);
+        assert_eq!([restart(&mut disk), restart(&mut disk)], [None; 2], "{name}");
+    }
+}
 
 #[test]
 fn accepted_loss_is_reported_until_the_marker_is_removed() {

@@ -181,3 +181,90 @@ fn corrupt_replica_leads_once_it_has_every_known_record() {
         assert_eq!(cluster.partitions()[0].leader, leader.map(BrokerId), "{logs:?}");
     }
 }
+
+/// A corrupt log that has got its lost batches back. Its epoch 2 starts at offset 15.
+const REPAIRED: LogRange = LogRange {
+    end: 20,
+    last_epoch: LeaderEpoch(2),
+    previous_epoch: (LeaderEpoch(1), 15),
+    former_end: 10,
+    ..LogRange::EMPTY
+};
+const REPAIRING: LogRange = LogRange { has_gaps: true, is_repairing: true, ..REPAIRED };
+
+/// Returns a partition after an outage, once the `corrupt` replicas and then the `candidates` have reported their logs.
+fn after_reports(corrupt: &[LogRange], candidates: &[LogRange]) -> Cluster {
+    let replicas: Vec<_> = (1..).take(corrupt.len() + candidates.len()).collect();
+    let mut cluster = after_outage(&replicas, 1);
+    for (id, log) in (1..).zip(corrupt.iter().chain(candidates)) {
+        cluster.restart(id, if id as usize <= corrupt.len() { PreviousShutdown::DataLoss } else { DURABLE_CRASH });
+        cluster.report(id, *log, false);
+    }
+    cluster
+}
+
+#[test]
+fn shorter_candidates_wait_for_the_repair_of_the_longest_log() {
+    for short in [log(0, 18, 2), log(0, 15, 1), LogRange::EMPTY] {
+        for mut cluster in [
+            after_reports(&[REPAIRING, REPAIRING], &[short]),
+            after_reports(&[LogRange { end: 19, ..REPAIRED }, REPAIRING], &[short]),
+            after_reports(&[REPAIRING, REPAIRING], &[short, short]),
+        ] {
+            assert_eq!(cluster.partitions()[0].leader, None);
+            cluster.report(2, REPAIRED, false);
+            cluster.expect(2, 2, &[2], &[]);
+            assert_eq!(cluster.partitions()[0].recovery, RecoveryState { corrupt: ids(&[1]), ..Default::default() });
+        }
+    }
+}
+
+#[test]
+fn candidate_leads_at_once_unless_a_repair_can_extend_its_log() {
+    for (corrupt, candidate, ahead) in [
+        (REPAIRING, log(0, 20, 2), &[][..]),
+        (REPAIRED, log(0, 19, 3), &[]),
+        (REPAIRED, log(0, 16, 1), &[1]),
+        (LogRange { is_repairing: false, ..REPAIRING }, log(0, 19, 2), &[1]),
+        (LogRange { former_end: i64::MAX, ..REPAIRED }, log(0, 19, 2), &[1]),
+    ] {
+        let cluster = after_reports(&[corrupt], &[candidate]);
+        cluster.expect(2, 2, &[2], &[]);
+        assert_eq!(numbers(&cluster.partitions()[0].recovery.ahead), ahead);
+    }
+}
+
+#[test]
+fn wait_for_a_repair_outlasts_a_restart_and_is_bounded() {
+    let mut cluster = after_reports(&[REPAIRING], &[log(0, 19, 2)]);
+    cluster.fence(&[1]);
+    cluster.report(2, log(0, 19, 2), false);
+    cluster.restart(1, DURABLE_CRASH);
+    cluster.report(1, REPAIRING, true);
+    cluster.expect(-1, 1, &[], &[2]);
+
+    cluster.report(2, log(0, 19, 2), true);
+    cluster.expect(2, 2, &[2], &[]);
+    assert_eq!(numbers(&cluster.partitions()[0].recovery.ahead), [1]);
+}
+
+#[test]
+fn replica_that_has_left_the_isr_takes_part_in_restoring_the_log() {
+    let shortened = LogRange { former_end: 21, ..REPAIRED };
+    for (corrupt, intact, leader) in [
+        (REPAIRED, log(0, 19, 2), Some(1)),
+        (REPAIRED, log(0, 30, 3), Some(1)),
+        (REPAIRING, log(0, 19, 2), None),
+        (REPAIRING, log(0, 20, 2), Some(2)),
+        (shortened, log(0, 20, 2), None),
+        (shortened, log(0, 21, 2), Some(2)),
+    ] {
+        let mut cluster = cluster(&[1, 2], 1);
+        cluster.upgrade();
+        cluster.alter_isr(0, &[], &[2]);
+        cluster.restart(1, PreviousShutdown::DataLoss);
+        cluster.report(1, corrupt, true);
+        cluster.report(2, intact, true);
+        assert_eq!(cluster.partitions()[0].leader, leader.map(BrokerId), "{corrupt:?} {intact:?}");
+    }
+}
