@@ -400,9 +400,7 @@ impl<'a> Transition<'a> {
             Loss::Unbounded if self.tracks_recovery => {
                 self.disqualify(id);
                 remove(&mut self.new.last_known_elr, id);
-                if !self.new.recovery.corrupt.contains(&id) {
-                    self.new.recovery.corrupt.push(id);
-                }
+                self.new.recovery.set_corrupt(id);
             }
 
             // The rules of release 0.4.0.
@@ -510,7 +508,7 @@ impl<'a> Transition<'a> {
         if let Some(id) = self.new.recovery.restored(&self.new.replicas)
             && self.is_available(id)
         {
-            self.new.recovery.forget_replica(id);
+            self.new.recovery.accept_log(id, &self.new.replicas);
             self.expand_isr(id);
         }
     }
@@ -578,7 +576,7 @@ impl<'a> Transition<'a> {
             self.new.recovery.overrule(self.old.replicas.iter().copied().filter(|other| *other != id));
         }
         self.elect_alone(id);
-        self.new.recovery.forget_replica(id);
+        self.new.recovery.accept_log(id, &self.new.replicas);
         self.new.recovery.ahead.clear();
         if self.tracks_recovery {
             self.new.recovery.unclean_epoch = LeaderEpoch(self.old.leader_epoch.0.saturating_add(1));
@@ -592,6 +590,23 @@ impl<'a> Transition<'a> {
             self.disqualify(id);
             self.assign(id);
             self.bump_leader_epoch();
+        }
+    }
+
+    /// Has the unavailable replicas fetch their logs again from `offset`, where the others give up records without asking them.
+    pub(crate) fn give_up(&mut self, offset: i64) {
+        // Without a leader, they may have the only complete logs.
+        if self.old.leader.is_none() {
+            return;
+        }
+
+        for &id in &self.old.replicas {
+            if !self.is_available(id) {
+                self.disqualify(id);
+                self.new.recovery.set_diverged(id, offset);
+                // The leader must forget its progress.
+                self.bump_leader_epoch();
+            }
         }
     }
 

@@ -87,6 +87,8 @@ encoded! {
         pub ahead: Vec<BrokerId>,
         /// The corrupt replicas against whose logs the operator has decided. They do not become `ahead`.
         pub overruled: Vec<BrokerId>,
+        /// The corrupt replicas that were absent when the others gave up records, each with the offset at which it must truncate.
+        pub diverged: Vec<(BrokerId, i64)>,
         /// While there is no leader, the logs that have been reported.
         pub logs: Vec<(BrokerId, LogRange)>,
         /// While there is no leader, the data directories that held candidates and that their brokers have started without.
@@ -115,7 +117,38 @@ impl RecoveryState {
         self.corrupt.retain(|id| *id != broker);
         self.ahead.retain(|id| *id != broker);
         self.overruled.retain(|id| *id != broker);
+        self.diverged.retain(|(id, _)| *id != broker);
         self.missing_directories.retain(|(id, _)| *id != broker);
+    }
+
+    /// Returns the offset from which a replica may differ from the others because records were given up.
+    #[must_use]
+    pub fn diverged_at(&self, broker: BrokerId) -> Option<i64> {
+        self.diverged.iter().find(|(id, _)| *id == broker).map(|(_, offset)| *offset)
+    }
+
+    pub(crate) fn set_diverged(&mut self, broker: BrokerId, offset: i64) {
+        match self.diverged.iter_mut().find(|(id, _)| *id == broker) {
+            Some((_, known)) => *known = offset.min(*known),
+            None => self.diverged.push((broker, offset)),
+        }
+        self.set_corrupt(broker);
+    }
+
+    pub(crate) fn set_corrupt(&mut self, broker: BrokerId) {
+        if !self.corrupt.contains(&broker) {
+            self.corrupt.push(broker);
+        }
+    }
+
+    /// Makes the log of `leader` the partition's. If it still has records that were given up, the other `replicas` fetch them.
+    pub(crate) fn accept_log(&mut self, leader: BrokerId, replicas: &[BrokerId]) {
+        if let Some(offset) = self.diverged_at(leader) {
+            for id in replicas {
+                self.set_diverged(*id, offset);
+            }
+        }
+        self.forget_replica(leader);
     }
 
     pub(crate) fn set_ahead(&mut self, broker: BrokerId) {
@@ -135,7 +168,7 @@ impl RecoveryState {
 
     /// Iterates over the corrupt replicas that can be elected without the operator once they are repaired.
     pub(crate) fn restorable(&self) -> impl Iterator<Item = BrokerId> {
-        self.corrupt.iter().copied().filter(|id| !self.overruled.contains(id))
+        self.corrupt.iter().copied().filter(|id| !self.overruled.contains(id) && self.diverged_at(*id).is_none())
     }
 
     /// Returns the corrupt replica among `available` that should lead in place of `candidate`, possibly after its repair.

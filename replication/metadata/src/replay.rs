@@ -354,6 +354,9 @@ impl MetadataImage {
         check_key(key)?;
         let min_isr = self.min_isr_of(id)?;
         set_or_remove(&mut self.topic_mut(id, undo)?.configs, key, value);
+        if key == replicas::LOST_OFFSETS_KEY {
+            self.lost_offsets_changed(id, undo)?;
+        }
         self.min_isr_changed(id, min_isr, undo)
     }
 

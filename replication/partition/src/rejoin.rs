@@ -48,7 +48,8 @@ pub(crate) fn first_possible_gap(log: &PartitionLog) -> Option<Offset> {
     sparse.chain(log.gaps().map(|gap| gap.start)).min()
 }
 
-pub(crate) fn plan(log: &PartitionLog, leader: &LogOutline) -> Rejoin {
+/// `given_up` is the first offset that the other replicas have given up in the absence of this one.
+pub(crate) fn plan(log: &PartitionLog, leader: &LogOutline, given_up: Option<Offset>) -> Rejoin {
     if log.log_start() > leader.offsets.start {
         return Rejoin::Reset;
     }
@@ -59,7 +60,10 @@ pub(crate) fn plan(log: &PartitionLog, leader: &LogOutline) -> Rejoin {
     let diverged =
         changes.map(|at| at.max(leader.offsets.start)).filter(|at| log.epochs().epoch_at(*at) != leader_epoch_at(*at));
 
-    let end = diverged.chain(first_possible_gap(log)).fold(leader.offsets.end.min(log.log_end()), Offset::min);
+    let end = diverged
+        .chain(first_possible_gap(log))
+        .chain(given_up)
+        .fold(leader.offsets.end.min(log.log_end()), Offset::min);
 
     // The leader may have removed tombstones that the kept records need, and the discarded records may have replaced others.
     let compacted_end = leader.compacted_end.max(log.compaction().compacted_end);

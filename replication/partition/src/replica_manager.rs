@@ -1109,7 +1109,7 @@ impl Replicas {
                 }
 
                 if repair.integrity != Some(Integrity::Corrupt) {
-                    step = rejoin::plan(log, &outline);
+                    step = rejoin::plan(log, &outline, state.recovery.diverged_at(broker_id).map(Offset));
                 }
                 if step == Rejoin::Follow {
                     records.push(MetadataRecord::ReplicaRepaired { broker_id, epoch, topic_id, partition });

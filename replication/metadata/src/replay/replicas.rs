@@ -3,6 +3,7 @@
 //! These records are commands: every node derives the same partition changes from them, so a fail-over is one small
 //! record however many partitions it affects.
 
+use alloc::format;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -18,6 +19,8 @@ use crate::{
 const DURABILITY_KEY: &str = "corelog.durability";
 /// Its value for acknowledging after a sync.
 const DURABILITY_FSYNC: &str = "fsync";
+/// The topic config that lists the offsets which the operator has given up, as `PARTITION:FIRST-LAST`.
+pub(super) const LOST_OFFSETS_KEY: &str = "corelog.lost.offsets";
 
 impl MetadataImage {
     pub(super) fn register_broker(
@@ -192,6 +195,27 @@ impl MetadataImage {
         let affected: Vec<_> = topic.partitions.iter().filter(is_affected).map(|partition| partition.index).collect();
         for index in affected {
             self.update_partition(id, index, undo, |it| it.clear_elr())?;
+        }
+        Ok(())
+    }
+
+    /// Handles the unrepaired offsets of a topic that the operator has given up, although some replica may have them.
+    pub(super) fn lost_offsets_changed(&mut self, id: TopicId, undo: &mut UndoLog) -> Result<(), ApplyError> {
+        let Some(given_up) = self.topics[&id].configs.get(LOST_OFFSETS_KEY) else { return Ok(()) };
+
+        // These facts exist only with `Feature::BatchRepair`, so release 0.4.0 derives the same state.
+        let mut forced = Vec::new();
+        for (&(_, (topic_id, index)), ranges) in self.facts().unrepaired.iter() {
+            for range in ranges.iter().filter(|range| topic_id == id && !range.is_lost) {
+                let item = format!("{index}:{}-{}", range.start, range.end.saturating_sub(1));
+                if given_up.split(',').any(|it| it.trim() == item) {
+                    forced.push((index, range.start));
+                }
+            }
+        }
+
+        for (index, offset) in forced {
+            self.update_partition(id, index, undo, |it| it.give_up(offset))?;
         }
         Ok(())
     }

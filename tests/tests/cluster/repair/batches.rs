@@ -45,6 +45,20 @@ fn corrupt(node: &Broker, offsets: &[usize]) {
     fs::write(segment(node), bytes).unwrap();
 }
 
+/// Stops the nodes, and compares their batches.
+fn assert_identical_replicas(cluster: &mut Cluster) {
+    let mut logs = Vec::new();
+    for id in cluster.ids() {
+        assert!(cluster.node_mut(id).stop().success());
+        let files = fs::read_dir(segment(cluster.node(id)).parent().unwrap()).unwrap();
+        let mut paths: Vec<_> = files.map(|file| file.unwrap().path()).collect();
+        paths.retain(|path| path.extension().is_some_and(|it| it == "log"));
+        paths.sort();
+        logs.push(paths.iter().flat_map(|path| fs::read(path).unwrap()).collect::<Vec<_>>());
+    }
+    assert!(logs.iter().all(|log| *log == logs[0]));
+}
+
 fn fetched_bytes(node: &Broker) -> usize {
     let page = http_get(node.metrics(), "/metrics").unwrap();
     let line =
@@ -133,6 +147,28 @@ fn records_without_a_copy_are_reported_and_given_up() {
             client_of(&cluster, 3).wait_in_sync("t", 3);
         }
     }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn returning_replica_drops_the_records_that_were_given_up_without_it() {
+    let (mut cluster, mut expected) = stopped_cluster(3, Cluster::small().set("corelog.scrub.interval.ms", "1000"));
+    for id in [1, 2] {
+        corrupt(cluster.node(id), &[140]);
+    }
+
+    restart_together(&mut cluster, &[1, 2]);
+    client_of(&cluster, 1).wait_for_partitions("t", |it| it.isr.len() == 2 && !it.isr.contains(&3));
+    let node = cluster.node(1);
+    wait_until("health names the offset", || corelog(node, "cluster health").contains("are corrupt on nodes"));
+    corelog(node, "cluster give-up t --force --execute");
+    let lost = expected.remove(140);
+
+    cluster.restart(3);
+    client_of(&cluster, 3).wait_in_sync("t", 3);
+    assert!(fetched_bytes(cluster.node(3)) < 11 * lost.len());
+    assert!(corelog(cluster.node(3), "consume t --exit").lines().eq(&expected));
+    assert_identical_replicas(&mut cluster);
 }
 
 #[test]

@@ -268,3 +268,29 @@ fn replica_that_has_left_the_isr_takes_part_in_restoring_the_log() {
         assert_eq!(cluster.partitions()[0].leader, leader.map(BrokerId), "{corrupt:?} {intact:?}");
     }
 }
+
+#[test]
+fn replica_that_is_absent_when_records_are_given_up_does_not_lead_with_them() {
+    let mut cluster = cluster(&[1, 2], 2);
+    cluster.upgrade();
+    cluster.fence(&[2]);
+    let ranges = [(3, true), (5, false), (7, false), (9, false)].map(|(start, is_lost)| crate::UnrepairedRange {
+        start,
+        end: start + 1,
+        is_lost,
+    });
+    cluster.apply(&[MetadataRecord::Fact(crate::Fact::Unrepaired((BrokerId(1), (TOPIC, FIRST)), Some(ranges.into())))]);
+
+    for (given_up, diverged_at) in [("0:3-3,1:5-5", None), ("0:7-7", Some(7)), ("0:9-9", Some(7))] {
+        cluster.configure("corelog.lost.offsets", given_up);
+        let partition = &cluster.partitions()[0];
+        assert_eq!(partition.recovery.diverged_at(BrokerId(2)), diverged_at);
+        assert_eq!(partition.is_candidate(BrokerId(2)), diverged_at.is_none());
+    }
+
+    // If the operator elects it anyway, the other replica is the one that differs.
+    cluster.fence(&[1]);
+    cluster.unfence(2);
+    cluster.elect(true);
+    assert_eq!(cluster.partitions()[0].recovery.diverged, [(BrokerId(1), 7)]);
+}
