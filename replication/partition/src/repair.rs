@@ -20,7 +20,7 @@ use corelog_storage::compaction::repair::{
     EXCERPT_BYTES_MAX, Excerpt, Patch, PatchKind, RepairEvent, RepairOutcome, RepairRequest, Unusable, Wanted,
 };
 use corelog_storage::log::partition_log::PartitionLog;
-use corelog_storage::{CorruptSegment, Fetched, LogStore, PartitionId, Read, ReadId, ReadOwner, ReadRequest};
+use corelog_storage::{CorruptSegment, Fetched, LogStore, Marker, PartitionId, Read, ReadId, ReadOwner, ReadRequest};
 use corelog_tiering::Tiering;
 use corelog_wire::error_code::ErrorCode;
 
@@ -575,14 +575,22 @@ impl Attempt {
 
         // The replica manager decides about a gap that stays, unless it is in all replicas and so prevents an election.
         let is_leaderless = assignment(cx, log).is_some_and(|it| it.leader.is_none());
-        if search.wanted.is_gap() && !(is_lost && is_leaderless) {
+        let is_gap = search.wanted.is_gap();
+        let given_up_end = given_up_end(log, from);
+        if is_gap && !(is_lost && (is_leaderless || given_up_end.is_some())) {
             return cx.logs.patch(Patch { end, kind: PatchKind::Missing });
         }
 
-        if let Some(given_up_end) = given_up_end(log, from)
+        // The transactions that are open at a gap are known once the producer state includes all earlier batches.
+        let awaits_rebuild = is_gap && (log.needs_rebuild() || log.gaps().any(|gap| gap.end <= from));
+        self.has_busy_source |= awaits_rebuild;
+
+        if let Some(given_up_end) = given_up_end
             && !search.has_busy_source
+            && !awaits_rebuild
         {
-            let end = end.min(given_up_end);
+            // All replicas must have the same offsets for their abort markers.
+            let end = given_up_end.min(if is_gap { search.wanted.offsets().end } else { end });
             cx.log(
                 LogLevel::Warn,
                 format!("giving up offsets {from} to {} of {}-{}", end - 1, log.topic(), log.index()),
@@ -630,6 +638,35 @@ impl Search {
             is_lost,
             has_busy_source: false,
             has_incompatible_copy: false,
+        }
+    }
+}
+
+/// Aborts the open transactions of a new leader that is known to have lost its last batches. If an abort marker was among those, its
+/// producer's next commit would include the aborted records.
+pub(crate) fn abort_after_lost_end(cx: &mut ReplicaContext<'_>, id: PartitionId) {
+    let log = cx.logs.partition(id);
+    if log.former_end().is_none_or(|end| end <= log.log_end()) {
+        return;
+    }
+
+    let name = format!("{}-{}", log.topic(), log.index());
+    let open = log.producers().iter().filter(|(_, producer)| producer.transaction_first_offset.is_some());
+    let markers: Vec<_> = open
+        .map(|(producer_id, producer)| Marker {
+            producer_id,
+            producer_epoch: producer.epoch,
+            coordinator_epoch: producer.coordinator_epoch.max(0),
+            is_commit: false,
+            transaction_version: 0,
+        })
+        .collect();
+
+    for marker in markers {
+        let subject = format!("the transaction of producer {} in {name}, whose marker may be lost", marker.producer_id);
+        match cx.logs.append_marker(cx.now, id, marker) {
+            Ok(_) => cx.log(LogLevel::Warn, format!("aborted {subject}")),
+            Err(error) => cx.log(LogLevel::Error, format!("cannot abort {subject}: {error}")),
         }
     }
 }

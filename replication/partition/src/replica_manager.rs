@@ -40,7 +40,7 @@ use crate::low_disk::LowDiskMonitor;
 use crate::offsets::{Commit, CommitPoint, high_watermark};
 use crate::partitioner_changes::PartitionerChanges;
 use crate::rejoin::{self, Rejoin};
-use crate::repair::{Conclusion, Repairs};
+use crate::repair::{Conclusion, Repairs, abort_after_lost_end};
 use crate::replica::{Following, Replica, ReplicaTable, Role};
 use crate::rpc::{Call, CallId, CallOutput, CallOwner, CallTicket, LogOutline, PartitionRpc};
 use crate::shard_balance::{LoadMeter, ShardLoad};
@@ -559,7 +559,10 @@ impl Replicas {
                 self.repairs.handle_gaps(cx.logs.partition(id));
             }
         }
-        if !self.is_online(id) && self.repairs.keeps_offline(id) {
+
+        // One rebuild follows the last gap. Only giving up a gap needs an earlier one.
+        let needs_early_rebuild = cx.logs.partition(id).needs_rebuild() && self.repairs.has_unfillable_gap(id);
+        if !self.is_online(id) && self.repairs.keeps_offline(id) && !needs_early_rebuild {
             return;
         }
         if cx.logs.partition(id).needs_rebuild() && !cx.logs.is_stopping() {
@@ -895,11 +898,12 @@ impl Replicas {
 
             // The operator has chosen this log. Below `min.insync.replicas`, it would be readable only up to its last checkpoint.
             let is_only_candidate = partition.isr.len() == 1 && partition.elr.is_empty();
-            if is_only_candidate
-                && partition.leader_epoch.0 > 0
-                && partition.leader_epoch == partition.recovery.unclean_epoch
-            {
+            let is_unclean = partition.leader_epoch.0 > 0 && partition.leader_epoch == partition.recovery.unclean_epoch;
+            if is_only_candidate && is_unclean {
                 cx.logs.set_replicated_end(id, cx.logs.durable_end_offset(id));
+            }
+            if is_unclean || partition.replicas.len() == 1 {
+                abort_after_lost_end(cx, id);
             }
         }
 

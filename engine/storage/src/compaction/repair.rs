@@ -4,7 +4,7 @@
 //! copies. The new file is installed like the output of a compaction.
 //!
 //! Invariants:
-//! - Every valid batch is kept, and the old file stays until the new one is durable.
+//! - Every valid batch is kept, unless the marker that aborts it needs its offset. The old file stays until the new one is durable.
 //! - Offsets without a copy stay unreadable, until the operator gives them up.
 //! - A segment that gets its own batches back keeps its metadata, so a rename commits it. Any other is journaled.
 //! - Memory use is two chunks and two patches, whatever the size of the holes.
@@ -22,7 +22,7 @@ use core::ops::Range;
 use corelog_base::io::{FileId, IoResult, LogLevel, OpId, Step, StorageTask, is_full, is_transient};
 use corelog_base::types::{Instant, Now, Offset};
 use corelog_wire::record_batch::{self, HEADER_LEN, RecordBatch, import};
-use markers::{MarkerScan, Markers};
+use markers::{MarkerScan, Markers, Placement};
 pub use patch::{EXCERPT_BYTES_MAX, Excerpt, Patch, PatchKind, Unusable, Wanted};
 use survey::{CHUNK_BYTES, NeedsRead, Survey, Window};
 
@@ -60,7 +60,7 @@ pub struct RepairRequest {
 /// The output of a repair.
 #[derive(Debug, PartialEq, Eq)]
 pub enum RepairEvent {
-    /// It waits for [`crate::LogStore::patch`]. The offsets start over once, when the rewrite begins.
+    /// It waits for [`crate::LogStore::patch`]. The offsets start over whenever the rewrite begins.
     Wants(Wanted),
     /// It has ended.
     Ended(RepairOutcome),
@@ -210,7 +210,7 @@ impl Repairer {
             awaited: None,
             patches: Vec::new(),
             has_missing: false,
-            markers: Markers::new(),
+            markers: Markers::default(),
             output: None,
             lock: None,
         };
@@ -377,7 +377,7 @@ impl Job {
                 if is_last || self.output().pending() >= CHUNK_BYTES.max(cx.io.block) {
                     return self.write(is_last, cx);
                 }
-                self.rewrite(log)
+                self.rewrite(log, cx.io.block)
             }
             Stage::Written => return self.commit(cx),
             Stage::Committed { sequence, .. } if *sequence > cx.journal.durable_sequence() => return Progress::Wait,
@@ -478,13 +478,10 @@ impl Job {
     }
 
     /// Adds the next batch of the old file, or the next patch, to the output.
-    fn rewrite(&mut self, log: &PartitionLog) -> Result<Progress, NeedsRead> {
+    fn rewrite(&mut self, log: &PartitionLog, block: usize) -> Result<Progress, NeedsRead> {
         if self.holes.front().is_some_and(|hole| hole.bytes.start == self.position) {
             return Ok(match self.next_patch(log) {
-                Ok((from, patch)) => {
-                    let output = self.output.as_mut().expect("the rewrite has begun");
-                    Progress::Worked(apply(log, from, &patch, &self.markers, output))
-                }
+                Ok((from, patch)) => self.add_patch(log, from, &patch, block),
                 Err(progress) => progress,
             });
         }
@@ -500,10 +497,32 @@ impl Job {
             return Ok(RepairOutcome::Interrupted.into());
         };
 
-        append(&batch, self.output.as_mut().expect("the rewrite has begun"));
+        append(log, &batch, &mut self.markers, self.output.as_mut().expect("the rewrite has begun"));
         self.position += batch.size() as u64;
         self.offset = Offset(batch.next_offset());
         Ok(Progress::Worked(batch.size()))
+    }
+
+    /// Adds a patch of the first hole, which begins at offset `from`, to the output.
+    fn add_patch(&mut self, log: &PartitionLog, from: Offset, patch: &Patch, block: usize) -> Progress {
+        let output = self.output.as_mut().expect("the rewrite has begun");
+        let is_gap = self.holes[0].bytes.is_empty();
+        if is_gap && patch.kind == PatchKind::GivenUp {
+            let segment = &log.segments[log.segment_of(self.request.segment)];
+            match self.markers.abort_open(log, segment, from..patch.end) {
+                Placement::InGap => {}
+                Placement::InOutput => {
+                    *output = Output::new(log, output.number, segment.base_offset, segment.created_ms, block);
+                    self.rewind(log, segment);
+                    return Progress::Worked(0);
+                }
+                Placement::Impossible => {
+                    return RepairOutcome::Failed("it has too few offsets to abort the open transactions".into())
+                        .into();
+                }
+            }
+        }
+        Progress::Worked(apply(log, from, patch, &mut self.markers, output))
     }
 
     fn write(&mut self, is_last: bool, cx: &mut CompactionContext<'_>) -> Progress {
@@ -561,18 +580,35 @@ impl Job {
     }
 }
 
-fn append(batch: &RecordBatch<'_>, output: &mut Output) {
-    let newest = MaxTimestamp { timestamp_ms: batch.max_timestamp(), offset: Offset(batch.base_offset()) };
+/// Adds a batch to the output, or the marker that replaces it.
+fn append(log: &PartitionLog, batch: &RecordBatch<'_>, markers: &mut Markers, output: &mut Output) {
+    let base = Offset(batch.base_offset());
+    if !batch.attributes().is_control()
+        && let Some(marker) = markers.replacing.get(&base).cloned()
+    {
+        append(log, &RecordBatch::split_from(&marker).expect("a marker is a batch").0, markers, output);
+        return skip(log, base + 1..Offset(batch.next_offset()), output);
+    }
+
+    markers.observe(batch);
+    let newest = MaxTimestamp { timestamp_ms: batch.max_timestamp(), offset: base };
     output.append(batch.as_bytes(), if batch.record_count() == 0 { MaxTimestamp::NONE } else { newest });
 }
 
+/// Adds a batch without records to the output, unless `offsets` is empty.
+fn skip(log: &PartitionLog, offsets: Range<Offset>, output: &mut Output) {
+    if !offsets.is_empty() {
+        output.append(&placeholder(log, offsets, true), MaxTimestamp::NONE);
+    }
+}
+
 /// Adds a patch that begins at offset `from` to the output. Returns its size.
-fn apply(log: &PartitionLog, from: Offset, patch: &Patch, markers: &Markers, output: &mut Output) -> usize {
+fn apply(log: &PartitionLog, from: Offset, patch: &Patch, markers: &mut Markers, output: &mut Output) -> usize {
     output.is_changed |= !matches!(patch.kind, PatchKind::Identical(_));
     match &patch.kind {
         PatchKind::Identical(bytes) | PatchKind::Equivalent(bytes) => {
             for batch in record_batch::batches(bytes) {
-                append(&batch.expect("a patch has whole batches"), output);
+                append(log, &batch.expect("a patch has whole batches"), markers, output);
             }
             bytes.len()
         }
@@ -581,19 +617,14 @@ fn apply(log: &PartitionLog, from: Offset, patch: &Patch, markers: &Markers, out
             HEADER_LEN
         }
         PatchKind::GivenUp => {
-            let skip = |offsets: Range<Offset>, output: &mut Output| {
-                if !offsets.is_empty() {
-                    output.append(&placeholder(log, offsets, true), MaxTimestamp::NONE);
-                }
-            };
-
             let mut next = from;
-            for (&offset, marker) in markers.range(from..patch.end) {
-                skip(next..offset, output);
-                append(&RecordBatch::split_from(marker).expect("a marker is a batch").0, output);
+            while let Some((&offset, marker)) = markers.batches.range(next..patch.end).next() {
+                let marker = marker.clone();
+                skip(log, next..offset, output);
+                append(log, &RecordBatch::split_from(&marker).expect("a marker is a batch").0, markers, output);
                 next = offset + 1;
             }
-            skip(next..patch.end, output);
+            skip(log, next..patch.end, output);
             HEADER_LEN
         }
     }

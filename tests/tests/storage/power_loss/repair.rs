@@ -429,3 +429,47 @@ fn transactions_keep_their_outcomes_when_markers_are_given_up() {
         }
     }
 }
+
+#[test]
+fn transactions_that_are_open_at_a_given_up_gap_are_aborted() {
+    // The lost offsets, and the records that stay committed. Without a loss, those are 0, 6 and 8.
+    for (lost, committed) in
+        [(2..3, &[6, 8][..]), (4..5, &[0, 6, 8]), (4..6, &[0, 6, 8]), (7..8, &[0, 8]), (14..15, &[0, 6, 8])]
+    {
+        // The second time, the journal has also lost the preceding batch, of which there is a copy.
+        let logs = [lost.start, lost.start - 1].map(|gap_start| {
+            let mut case = Case::with_transactions(4_096);
+            for offset in gap_start..lost.end {
+                case.corrupt_batch("shard-0/journal", offset);
+            }
+            case.store = case.store.reopen_accepting_loss(case.store.disk.restart(0));
+            case.store.logs.request_checkpoint();
+            let mut config = case.store.logs.partition(ID).config().clone();
+            config.lost_offsets.push((0, lost.clone()));
+            case.store.logs.reconfigure(ID, config);
+
+            case.select_segment(gap_start - 1);
+            case.request.fills_gap = true;
+            assert_eq!(case.repair(lost.clone(), &PatchKind::GivenUp).0, RepairOutcome::Rewritten, "{lost:?}");
+            let mut store = case.store;
+            store.logs.rebuild(ID, &mut store.actions).unwrap();
+            store.run_until_idle();
+
+            let log = store.read_all(ID);
+            let mut visible = Vec::new();
+            for (offset, outcome) in outcomes(&log) {
+                match outcome {
+                    Some(true) => visible.push(offset),
+                    Some(false) if Offset(offset) < store.logs.partition(ID).last_stable_offset(Offset(17)) => {
+                        assert!(!store.read_committed(ID, Offset(offset), Offset(offset + 1)).1.is_empty());
+                    }
+                    Some(false) => {}
+                    None => assert!(offset >= lost.end, "{lost:?} leaves {offset} open"),
+                }
+            }
+            assert_eq!(visible, committed, "{lost:?}");
+            log
+        });
+        assert!(logs[0] == logs[1], "{lost:?}");
+    }
+}

@@ -3,6 +3,9 @@
 //! Consumers and new replicas derive the outcome of a transaction from its marker. Without it, the transaction would stay open, or
 //! share the outcome of its producer's next one. This log still knows the outcomes: the segment's transaction index lists the
 //! aborted transactions, the next producer snapshot lists those that continue, and all others were committed.
+//!
+//! That does not hold for a gap, because the index and the snapshots were derived without its batches. Any transaction that is open
+//! there may have lost an abort marker, so all of them get one. This depends only on the preceding batches, so all replicas agree.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -10,7 +13,7 @@ use core::ops::Range;
 
 use corelog_base::io::{IoError, IoResult, Step, is_data_error};
 use corelog_base::types::{Offset, ProducerEpoch};
-use corelog_wire::record_batch::{ControlType, end_transaction_marker};
+use corelog_wire::record_batch::{ControlType, RecordBatch, end_transaction_marker};
 
 use super::survey::{NeedsRead, Window};
 use crate::log::aborted_search::AbortedFile;
@@ -20,17 +23,100 @@ use crate::log::producer_state::{BatchKind, ProducerBatch, ProducerState};
 use crate::log::segment::Segment;
 use crate::submit::Io;
 
-/// Control batches by their offsets.
-pub(super) type Markers = BTreeMap<Offset, Vec<u8>>;
+/// The markers that a rewrite adds to a segment.
+#[derive(Debug, Default)]
+pub(super) struct Markers {
+    /// Control batches for offsets that are given up.
+    pub(super) batches: BTreeMap<Offset, Vec<u8>>,
+    /// Abort markers for which a gap has no offset left. Each replaces the last batch of its transaction, whose base offset it has.
+    pub(super) replacing: BTreeMap<Offset, Vec<u8>>,
+    /// By producer, the transactions that are open at the end of the output.
+    open: BTreeMap<i64, LastBatch>,
+    /// The value of `open` when a rewrite starts.
+    initially_open: BTreeMap<i64, LastBatch>,
+}
 
-/// Returns whether a marker may be among the offsets of a segment that are given up.
+/// The last batch of an open transaction.
+#[derive(Clone, Copy, Debug)]
+struct LastBatch {
+    base_offset: Offset,
+    epoch: ProducerEpoch,
+}
+
+/// The result of [`Markers::abort_open`].
+pub(super) enum Placement {
+    InGap,
+    /// Some markers replace batches that are in the output, so the rewrite must start over.
+    InOutput,
+    /// They would have to replace batches of earlier segments.
+    Impossible,
+}
+
+impl Markers {
+    /// Handles a batch that is added to the output.
+    pub(super) fn observe(&mut self, batch: &RecordBatch<'_>) {
+        let Some(ProducerBatch { producer_id, producer_epoch: epoch, kind, .. }) = ProducerBatch::of(batch) else {
+            return;
+        };
+        match kind {
+            BatchKind::Transactional if batch.record_count() > 0 => {
+                self.open.insert(producer_id, LastBatch { base_offset: Offset(batch.base_offset()), epoch });
+            }
+            BatchKind::Marker { .. } => drop(self.open.remove(&producer_id)),
+            BatchKind::Transactional | BatchKind::Idempotent => {}
+        }
+    }
+
+    /// Adds an abort marker for each open transaction, since the offsets `lost` of the gap after `segment` are given up.
+    pub(super) fn abort_open(&mut self, log: &PartitionLog, segment: &Segment, lost: Range<Offset>) -> Placement {
+        let mut open: Vec<_> = self.open.iter().collect();
+        open.sort_by_key(|(_, last)| last.base_offset);
+
+        let mut placement = Placement::InGap;
+        for ((&producer_id, last), offset) in open.into_iter().zip((lost.start.0..).map(Offset)) {
+            let abort = |offset| marker(log, segment, offset, ControlType::Abort, producer_id, last.epoch);
+            if offset < lost.end {
+                self.batches.insert(offset, abort(offset));
+            } else if last.base_offset >= segment.base_offset && !self.replacing.contains_key(&last.base_offset) {
+                self.replacing.insert(last.base_offset, abort(last.base_offset));
+                placement = Placement::InOutput;
+            } else {
+                return Placement::Impossible;
+            }
+        }
+
+        if let Placement::InOutput = placement {
+            self.open = self.initially_open.clone();
+        }
+        placement
+    }
+}
+
+/// Returns a control batch for `offset`.
+fn marker(
+    log: &PartitionLog,
+    segment: &Segment,
+    offset: Offset,
+    control_type: ControlType,
+    producer_id: i64,
+    epoch: ProducerEpoch,
+) -> Vec<u8> {
+    // The lowest coordinator epoch fences no coordinator. The checksum covers neither the offset nor the leader epoch.
+    let mut batch = end_transaction_marker(control_type, producer_id, epoch.0, 0, segment.first_timestamp_ms);
+    batch[..8].copy_from_slice(&offset.0.to_be_bytes());
+    batch[12..16].copy_from_slice(&log.epochs.epoch_at(offset).unwrap_or_default().0.to_be_bytes());
+    batch
+}
+
+/// Returns whether a marker may be among the given-up offsets of a segment, or of the gap after it.
 pub(super) fn may_be_given_up(log: &PartitionLog, segment: Offset) -> bool {
-    let end = log.segments[log.segment_of(segment)].next_offset.min(log.producers.transactional_end);
-    given_up(log, segment..end).next().is_some()
+    let end = log.segments[log.segment_of(segment) + 1].base_offset;
+    let has_transactions = segment < log.producers.transactional_end || log.producers.open_transactions() > 0;
+    has_transactions && given_up(log, segment..end).next().is_some()
 }
 
 /// Iterates over the parts of `offsets` that the operator has given up.
-fn given_up(log: &PartitionLog, offsets: Range<Offset>) -> impl Iterator<Item = Range<i64>> {
+pub(super) fn given_up(log: &PartitionLog, offsets: Range<Offset>) -> impl Iterator<Item = Range<i64>> {
     let ranges = log.config.lost_offsets.iter().filter(|(index, _)| *index == log.index());
     ranges.map(move |(_, it)| it.start.max(offsets.start.0)..it.end.min(offsets.end.0)).filter(|it| !it.is_empty())
 }
@@ -76,6 +162,8 @@ struct Transactions {
     missing: Vec<Missing>,
     /// The transactions that are open from this offset on may continue, although they are not listed.
     unknown_from: Option<Offset>,
+    /// Those that are open at its end, or else at its start.
+    open: BTreeMap<i64, LastBatch>,
 }
 
 impl MarkerScan {
@@ -143,22 +231,20 @@ impl MarkerScan {
         let mut free: Vec<_> = holes.flat_map(|hole| given_up(log, hole.offsets.clone())).collect();
         free.sort_by_key(|range| range.start);
 
+        let transactions = self.transactions.take().expect("the scan is complete");
+        let open = transactions.open.clone();
+
         // Each had an offset of its own. So all find one if those with the earliest deadline choose first.
-        let mut missing = self.transactions.take().expect("the scan is complete").into_missing(log);
+        let mut missing = transactions.into_missing(log);
         missing.sort_by_key(|it| (it.control_type == ControlType::Commit, it.offsets.end));
 
-        let mut markers = Markers::new();
+        let mut markers = BTreeMap::new();
         for Missing { control_type, producer_id, epoch, offsets } in missing {
             let choices = free.iter().flat_map(|it| it.start.max(offsets.start.0)..it.end.min(offsets.end.0));
             let Some(offset) = choices.map(Offset).find(|offset| !markers.contains_key(offset)) else { continue };
-
-            // The lowest coordinator epoch fences no coordinator. The checksum covers neither the offset nor the leader epoch.
-            let mut batch = end_transaction_marker(control_type, producer_id, epoch.0, 0, segment.first_timestamp_ms);
-            batch[..8].copy_from_slice(&offset.0.to_be_bytes());
-            batch[12..16].copy_from_slice(&log.epochs.epoch_at(offset).unwrap_or_default().0.to_be_bytes());
-            markers.insert(offset, batch);
+            markers.insert(offset, marker(log, segment, offset, control_type, producer_id, epoch));
         }
-        markers
+        Markers { batches: markers, replacing: BTreeMap::new(), initially_open: open.clone(), open }
     }
 }
 
@@ -180,8 +266,15 @@ impl Transactions {
         }
 
         let base = log.segments[at].base_offset;
-        for (id, epoch, _) in open(&producer_snapshot::restore(before, base).unwrap_or_default()) {
+        let before = producer_snapshot::restore(before, base).unwrap_or_default();
+        for (id, epoch, _) in open(&before) {
             this.add(id, epoch, BatchKind::Transactional, base - 1);
+        }
+
+        for (id, producer) in after.unwrap_or(before).iter() {
+            let Some(first) = producer.transaction_first_offset else { continue };
+            let base_offset = producer.batches.back().map_or(first, |batch| batch.base_offset);
+            this.open.insert(id, LastBatch { base_offset, epoch: producer.epoch });
         }
         Ok(this)
     }
@@ -212,7 +305,7 @@ impl Transactions {
 
     /// Returns the markers that may be missing. Those whose offsets have valid batches are not.
     fn into_missing(self, log: &PartitionLog) -> Vec<Missing> {
-        let Self { uncommitted, awaited, mut missing, unknown_from } = self;
+        let Self { uncommitted, awaited, mut missing, unknown_from, .. } = self;
         let may_continue =
             |it: &Missing| it.offsets.end == Offset::MAX && unknown_from.is_some_and(|from| from < it.offsets.start);
         missing.extend(awaited.into_values().filter(|it| !may_continue(it)));

@@ -11,6 +11,7 @@ use corelog_base::types::{LeaderEpoch, Offset};
 use corelog_wire::record_batch::{self, RecordBatch};
 use rkyv::{Archive, Deserialize, Serialize};
 
+use super::markers::given_up;
 use crate::log::partition_log::PartitionLog;
 use crate::log::segment::{Hole, Segment};
 
@@ -112,7 +113,15 @@ impl Wanted {
         is_last_resort: bool,
     ) -> Result<Patch, Unusable> {
         let segment = &log.segments[log.segment_of(self.hole.segment)];
-        let (batches, end) = self.matching_batches(log, excerpt)?;
+        let (mut batches, end) = self.matching_batches(log, excerpt)?;
+        if self.is_gap() {
+            // A copy that has given these offsets up may have further markers before the gap, so this log must derive its own.
+            batches.retain(|it| {
+                let offsets = Offset(it.base_offset())..Offset(it.next_offset());
+                !it.attributes().is_control() || given_up(log, offsets).next().is_none()
+            });
+        }
+
         let bytes_of = |batches: &[RecordBatch<'_>]| batches.iter().map(RecordBatch::size).sum::<usize>();
         let copy = |len: usize| Bytes::copy_from_slice(&excerpt.batches[..len]);
 
