@@ -3,9 +3,11 @@
 use std::fs;
 use std::path::PathBuf;
 
-use corelog_tests::harness::broker::{Broker, Options, binary, http_get, previous_binary};
+use corelog_client::transactional_producer::{TransactionConfig, TransactionalProducer};
+use corelog_tests::harness::broker::{Broker, Options, binary, copy_dir, http_get, new_work_dir, previous_binary};
 use corelog_tests::harness::cluster::Cluster;
 use corelog_tests::harness::wait_until;
+use corelog_wire::record_batch::NewRecord;
 
 use super::SEGMENT;
 use crate::overlapping_faults::{client_of, corelog, flip_bit, kill_all, produce_singly, restart_together, start};
@@ -229,6 +231,30 @@ fn replicas_with_corrupt_journals_fill_their_gaps_from_each_other() {
 
 #[test]
 #[ignore = "full tier"]
+fn repaired_replica_leads_if_the_only_candidate_has_lost_records_unnoticed() {
+    let (mut cluster, replicas) = start(3, 3, 3);
+    let mut expected = produce_singly(&cluster, replicas[0]);
+    let shard = cluster.node(1).data_dir().join("shard-0");
+    let saved = new_work_dir();
+    copy_dir(&shard, &saved.path().join("shard")).unwrap();
+    expected.extend(values("w", 1));
+    client_of(&cluster, 1).produce("t", 0, &expected[20..]);
+
+    kill_all(&mut cluster);
+    fs::remove_dir_all(&shard).unwrap();
+    copy_dir(&saved.path().join("shard"), &shard).unwrap();
+    for id in [2, 3] {
+        flip_bit(cluster.node(id), &expected[5]);
+    }
+
+    restart_together(&mut cluster, &replicas);
+    let mut client = client_of(&cluster, 1);
+    client.wait_in_sync("t", 3);
+    assert!(client.read("t", 0, 21) == expected);
+}
+
+#[test]
+#[ignore = "full tier"]
 fn record_that_all_journals_have_lost_is_reported_and_given_up() {
     let (mut cluster, replicas) = start(3, 3, 3);
     let mut expected = produce_singly(&cluster, replicas[0]);
@@ -245,6 +271,53 @@ fn record_that_all_journals_have_lost_is_reported_and_given_up() {
     client_of(&cluster, 1).wait_in_sync("t", 3);
     assert!(corelog(node, "consume t --exit").lines().eq(&expected));
     wait_until("the cluster is healthy", || corelog(node, "cluster health").starts_with("healthy"));
+}
+
+#[test]
+#[ignore = "full tier"]
+fn aborted_records_stay_hidden_if_all_journals_lose_their_marker() {
+    /// An abort marker's record, up to its coordinator epoch.
+    const ABORT: &str = "\x20\0\0\0\x08\0\0\0\0\x0c\0\0";
+    let send = |cluster: &Cluster, id: &str, value: &str| {
+        let mut producer =
+            TransactionalProducer::start(client_of(cluster, 1).0, TransactionConfig::new(id, "t")).unwrap();
+        producer
+            .send([(0, NewRecord { timestamp: -1, value: Some(value.as_bytes()), ..NewRecord::default() })])
+            .unwrap();
+        producer
+    };
+
+    for is_last_batch in [false, true] {
+        let (mut cluster, replicas) = start(3, 3, 3);
+        let _open = send(&cluster, "other", "open");
+        send(&cluster, "writer", "aborted").abort().unwrap();
+
+        // This waits for the marker, and gives the journals further commits.
+        TransactionalProducer::start(client_of(&cluster, 1).0, TransactionConfig::new("writer", "t")).unwrap();
+        if !is_last_batch {
+            send(&cluster, "writer", "committed").commit().unwrap();
+        }
+        kill_all(&mut cluster);
+        for id in cluster.ids() {
+            flip_bit(cluster.node(id), ABORT);
+        }
+
+        restart_together(&mut cluster, &replicas);
+        let node = cluster.node(1);
+        if is_last_batch {
+            client_of(&cluster, 1).wait_for_partitions("t", |it| it.leader.is_none());
+            corelog(node, "cluster elect-leaders --unclean --topic t:0 --yes");
+            send(&cluster, "writer", "committed").commit().unwrap();
+        } else {
+            wait_until("health names the offset", || corelog(node, "cluster health").contains("offsets 2 to 2 of t-0"));
+            corelog(node, "cluster give-up t --execute");
+        }
+
+        client_of(&cluster, 1).wait_in_sync("t", 3);
+        wait_until("the commit is visible", || corelog(node, "consume t --exit").contains("committed"));
+        assert_eq!(corelog(node, "consume t --exit"), "committed\n");
+        assert_identical_replicas(&mut cluster);
+    }
 }
 
 #[test]
