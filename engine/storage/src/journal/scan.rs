@@ -102,6 +102,8 @@ pub struct Files {
     files: Vec<Option<OpenFile>>,
     /// Expected number of files.
     expected_count: u32,
+    /// See [`Self::set_checkpointed_end`].
+    checkpointed_end: (u64, u64),
     /// The slots whose file is archived, each with its ordinal and an id under which the scan can open it.
     vacant: BTreeMap<u32, (u64, FileId)>,
     /// The paths of the other vacancy markers.
@@ -219,6 +221,7 @@ impl Files {
             geometry,
             files: (0..slots).map(|_| None).collect(),
             expected_count: 0,
+            checkpointed_end: (0, 0),
             vacant,
             stale_markers,
             archive: Archive::default(),
@@ -243,6 +246,12 @@ impl Files {
     /// Sets the file count from the superblock, so that the scan detects deleted files.
     pub fn set_expected_count(&mut self, expected_count: u32) {
         self.expected_count = expected_count.min(SLOTS_MAX);
+    }
+
+    /// Sets the incarnation and sequence of the last commit that was durable when the checkpoint was written. It may have the only
+    /// copy of carried batches, so a corrupt payload in it must not pass for a torn write.
+    pub(crate) fn set_checkpointed_end(&mut self, end: (u64, u64)) {
+        self.checkpointed_end = end;
     }
 
     /// Sets the files that are kept only for a checkpoint's backlog: the ordinal and slot of those that were in the ring, and
@@ -341,6 +350,7 @@ impl Files {
             readers,
             scanned_to: BTreeMap::new(),
             header_index: None,
+            checkpointed_end: self.checkpointed_end,
             recovered: RecoveredJournal {
                 geometry: self.geometry,
                 files: self.files,
@@ -477,6 +487,8 @@ struct Scanner<'a> {
     scanned_to: BTreeMap<u32, u64>,
     /// The result of [`Self::all_headers`], once it was needed.
     header_index: Option<Vec<LocatedHeader>>,
+    /// See [`Files::set_checkpointed_end`].
+    checkpointed_end: (u64, u64),
     recovered: RecoveredJournal,
 }
 
@@ -497,7 +509,11 @@ impl Scanner<'_> {
                 }
                 Ok(commit) => {
                     // Corrupt payloads are a torn write, unless the commit is known to have been durable.
-                    if at.sequence <= self.mark(&at)?.sequence {
+                    let mark = self.mark(&at)?;
+                    let (incarnation, end) = self.checkpointed_end;
+                    let is_checkpointed =
+                        mark.successor.is_none() && at.incarnation == incarnation && at.sequence <= end;
+                    if at.sequence <= mark.sequence || is_checkpointed {
                         self.report_corrupt_payloads(&at, &commit);
                         at = self.accept_commit(&at, &commit);
                         continue;

@@ -271,6 +271,7 @@ impl ShardFiles {
             .filter(|(journal, _)| recovery.archive_dirs.contains(journal.log_dir))
             .collect();
         self.files.set_backlog(recovery.archive.clone(), core::mem::take(&mut checkpoint.backlog_files), archived);
+        self.files.set_checkpointed_end(checkpoint.journal_end);
         let needed = checkpoint.needed_files();
 
         let checkpoint_offset = checkpoint.metadata_offset;

@@ -473,3 +473,16 @@ fn transactions_that_are_open_at_a_given_up_gap_are_aborted() {
         assert!(logs[0] == logs[1], "{lost:?}");
     }
 }
+
+#[test]
+fn corrupt_last_commit_is_not_a_torn_write_if_a_checkpoint_followed_it() {
+    for has_checkpoint in [false, true] {
+        let mut case = Case::with_transactions(1 << 20);
+        if has_checkpoint {
+            case.store.logs.request_checkpoint();
+            case.store.run_until_idle();
+        }
+        case.corrupt_batch("shard-0/journal", 16);
+        assert_eq!(case.store.reopen(case.store.disk.restart(0)).is_err(), has_checkpoint);
+    }
+}
