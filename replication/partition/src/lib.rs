@@ -9,6 +9,7 @@
 extern crate alloc;
 
 pub mod context;
+mod corrupt_replicas;
 mod fetcher;
 mod follower_sessions;
 pub mod handover;

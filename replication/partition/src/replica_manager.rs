@@ -4,13 +4,11 @@
 //! - A replica neither leads nor follows before this process is registered, so a restarted broker never leads in its
 //!   previous epoch.
 //! - A replica is offline while its log is truncated, emptied or dropped.
-//! - Corrupt batches are replaced one by one. Where that is not possible, a replica discards records only after another in-sync
-//!   replica has verified all its segments, and none that the leader has lost.
 //! - A replica that needs an offline log directory has an empty log as a placeholder, which is never read or written. It is
 //!   replaced only after another in-sync replica has confirmed that it is online.
 //! - Reconciling is idempotent and depends only on the current image, so metadata snapshots need no special case.
 
-use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::vec::Vec;
 
@@ -20,8 +18,7 @@ use corelog_base::metrics::{ReplicationStats, TieringStats};
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset, ShardId};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_metadata::{
-    BrokerList, Feature, IsrChange, LogReport, MetadataImage, MetadataRecord, PartitionAssignment, ShardMove,
-    TopicImage,
+    BrokerList, Feature, IsrChange, MetadataImage, MetadataRecord, PartitionAssignment, ShardMove, TopicImage,
 };
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_storage::scrub::Integrity;
@@ -31,6 +28,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 
 use crate::context::{LeaderShard, ReplicaContext};
+use crate::corrupt_replicas::CorruptReplicas;
 use crate::fetcher::Fetchers;
 use crate::follower_sessions::FollowerSessions;
 use crate::handover::{HandoverMessage, Handovers, Key, Message, Takeover, Transfer};
@@ -39,10 +37,10 @@ use crate::log_reports;
 use crate::low_disk::LowDiskMonitor;
 use crate::offsets::{Commit, CommitPoint, high_watermark};
 use crate::partitioner_changes::PartitionerChanges;
-use crate::rejoin::{self, Rejoin};
+use crate::rejoin;
 use crate::repair::{Conclusion, Repairs, abort_after_lost_end};
 use crate::replica::{Following, Replica, ReplicaTable, Role};
-use crate::rpc::{Call, CallId, CallOutput, CallOwner, CallTicket, LogOutline, PartitionRpc};
+use crate::rpc::{CallId, CallOutput, CallTicket, PartitionRpc};
 use crate::shard_balance::{LoadMeter, ShardLoad};
 
 /// Minimum time between submissions of ISR changes, which batches them.
@@ -50,31 +48,10 @@ const PROPOSAL_INTERVAL: Micros = Micros::from_millis(20);
 /// Time after which unresolved proposals are submitted again.
 const PROPOSAL_RETRY: Micros = Micros::from_secs(1);
 const ISR_CHANGES_PER_RECORD_MAX: usize = 2_048;
-const RESETS_PER_SUBMISSION_MAX: usize = 256;
 /// Lag checks per `replica.lag.time.max.ms`.
 const CHECKS_PER_LAG_TIME: u64 = 8;
 /// Time after records were sent to a follower in which their acknowledgement or further records are expected.
 const SENDING_PERIOD: Micros = Micros::from_secs(1);
-
-/// The progress of a corrupt replica that may have to discard records.
-#[derive(Debug, Default)]
-struct Repair {
-    /// The identity of the corrupt replica, once the repair has begun.
-    assigned_at: Option<u64>,
-    /// An in-sync replica that was found intact since then.
-    source: Option<BrokerId>,
-    has_warned: bool,
-    /// Whether the metadata lists it as corrupt, because it has lost records while its broker was down.
-    is_listed: bool,
-    /// The leader's log, with which a listed replica compares its own.
-    outline: Option<LogOutline>,
-    /// The earliest time at which it is requested again.
-    describe_at: Instant,
-    /// Whether a listed replica has started a truncation. If it needs another one, that has failed.
-    has_truncated: bool,
-    /// The result of verifying a listed replica's own segments, if it is compacted.
-    integrity: Option<Integrity>,
-}
 
 /// The replicas of one shard.
 #[derive(Debug, Default)]
@@ -92,12 +69,9 @@ pub struct Replicas {
     /// The first time at which a replica was reconciled with the registration of this process.
     registered_at: Option<Instant>,
     repairs: Repairs,
-    /// The corrupt replicas that [`Repairs`] cannot restore on its own.
-    corrupt: BTreeMap<PartitionId, Repair>,
+    corrupt: CorruptReplicas,
     /// The replicas that need an offline log directory.
     offline: BTreeSet<PartitionId>,
-    /// Corrupt replicas, each with a call to another broker.
-    unsent_checks: Vec<(PartitionId, BrokerId, Call)>,
     /// The next check of all partitions for lag. `None` until the shard [replicates](Self::is_replicating).
     check_at: Option<Instant>,
     /// The bytes that had been sent to followers at the last poll.
@@ -278,9 +252,8 @@ impl Replicas {
 
     /// Asks the controller to empty a replica and have it fetched again. That waits for an intact in-sync replica.
     fn report_corruption(&mut self, id: PartitionId) {
-        if !self.is_sole_replica(id) && !self.corrupt.contains_key(&id) {
-            self.corrupt.insert(id, Repair::default());
-            self.resubmit_at = Some(Instant::ZERO);
+        if !self.is_sole_replica(id) {
+            self.corrupt.insert(id);
         }
     }
 
@@ -323,19 +296,16 @@ impl Replicas {
 
     /// Returns the number of corrupt replicas that wait for their repair.
     pub fn corrupt_replicas(&self) -> usize {
-        self.corrupt.len() + self.repairs.replicas().iter().filter(|id| !self.corrupt.contains_key(id)).count()
+        self.corrupt.len() + self.repairs.replicas().iter().filter(|id| !self.corrupt.contains(**id)).count()
     }
 
     /// Sends the calls that [`Self::poll`] has prepared.
     pub(crate) fn send_checks(&mut self, logs: &LogStore, calls: &mut PartitionRpc) {
         self.repairs.send(logs, calls);
-        while let Some((id, broker, call)) = self.unsent_checks.pop() {
-            let log = logs.partition(id);
-            calls.send(CallOwner::Repair(id, broker), log.topic_id(), log.index(), call);
-        }
+        self.corrupt.send(logs, calls);
     }
 
-    /// Runs [`Call::ReadBatches`]. Returns its output, unless the response is sent after a disk read.
+    /// Runs [`crate::rpc::Call::ReadBatches`]. Returns its output, unless the response is sent after a disk read.
     ///
     /// # Errors
     /// The replica cannot be read now.
@@ -356,7 +326,7 @@ impl Replicas {
         self.repairs.serve(cx, id, ticket, from, max_bytes)
     }
 
-    /// Handles the result of [`Call::ReadBatches`].
+    /// Handles the result of [`crate::rpc::Call::ReadBatches`].
     pub fn handle_batches_read(
         &mut self,
         cx: &mut ReplicaContext<'_>,
@@ -367,12 +337,12 @@ impl Replicas {
         self.repairs.handle_call_result(cx, id, code, output);
     }
 
-    /// Runs [`Call::DescribeLog`].
+    /// Runs [`crate::rpc::Call::DescribeLog`].
     pub fn describe_log(&self, cx: &ReplicaContext<'_>, id: PartitionId) -> CallOutput {
         CallOutput::Outline(rejoin::outline(cx.logs.partition(id)).into())
     }
 
-    /// Runs [`Call::CheckReplica`].
+    /// Runs [`crate::rpc::Call::CheckReplica`].
     ///
     /// # Errors
     /// `NOT_LEADER_OR_FOLLOWER` if this replica cannot be the source of a repair, or the codes that the call describes.
@@ -380,8 +350,7 @@ impl Replicas {
         let log = cx.logs.partition(id);
         let assignment = cx.image.partition(log.topic_id(), PartitionIndex(log.index()));
         let is_in_sync = assignment.is_some_and(|it| it.isr.contains(&BrokerId(cx.config.node_id)));
-        let may_be_emptied = self.corrupt.get(&id).is_some_and(|repair| repair.source.is_some());
-        if !is_in_sync || may_be_emptied || !self.is_online(id) {
+        if !is_in_sync || self.corrupt.may_be_emptied(id) || !self.is_online(id) {
             return Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
         }
 
@@ -392,7 +361,7 @@ impl Replicas {
         }
     }
 
-    /// Handles the result of [`Call::CheckReplica`] or [`Call::DescribeLog`].
+    /// Handles the result of [`crate::rpc::Call::CheckReplica`] or [`crate::rpc::Call::DescribeLog`].
     pub fn handle_replica_checked(
         &mut self,
         cx: &mut ReplicaContext<'_>,
@@ -401,37 +370,7 @@ impl Replicas {
         code: ErrorCode,
         output: Option<CallOutput>,
     ) {
-        let Some(repair) = self.corrupt.get_mut(&id) else { return };
-        if let Some(CallOutput::Outline(outline)) = output {
-            repair.outline = Some(*outline);
-            self.resubmit_at = Some(Instant::ZERO);
-            return;
-        }
-        if repair.source.is_some() || !cx.logs.exists(id) || broker.0 == cx.config.node_id {
-            return;
-        }
-
-        let log = cx.logs.partition(id);
-        let name = format!("{}-{}", log.topic(), log.index());
-        if self.offline.contains(&id) {
-            // The other replica need not finish its verification, since nothing can be read from this one.
-            if code.is_none() || code == ErrorCode::OFFSET_NOT_AVAILABLE {
-                repair.source = Some(broker);
-                self.resubmit_at = Some(Instant::ZERO);
-                let message = format!("{name} needs an offline log directory: fetching it again from broker {broker}");
-                cx.log(LogLevel::Warn, message);
-            }
-        } else if code.is_none() {
-            repair.source = Some(broker);
-            self.resubmit_at = Some(Instant::ZERO);
-            cx.actions.push(Action::Mark(Mark::CorruptReplicaRepaired));
-            let message = format!("{name} is corrupt: repairing it, since broker {broker} has an intact copy");
-            cx.log(LogLevel::Warn, message);
-        } else if code == ErrorCode::CORRUPT_MESSAGE && !repair.has_warned {
-            repair.has_warned = true;
-            let message = format!("{name} is also corrupt on broker {broker}: keeping it until a replica is intact");
-            cx.log(LogLevel::Error, message);
-        }
+        self.corrupt.handle_checked(cx, id, self.offline.contains(&id), broker, code, output);
     }
 
     /// Returns the replication metrics. Takes time linear in the number of replicas.
@@ -442,7 +381,7 @@ impl Replicas {
             isr_shrinks: self.isr_shrinks,
             isr_expands: self.isr_expands,
             corrupt_replicas: (self.corrupt_replicas()
-                - self.offline.iter().filter(|id| self.corrupt.contains_key(id)).count())
+                - self.offline.iter().filter(|id| self.corrupt.contains(**id)).count())
                 as u64,
             offline_replicas: self.offline.len() as u64,
             bytes_in: self.fetchers.bytes_in() + self.repairs.bytes_in,
@@ -515,7 +454,7 @@ impl Replicas {
                 return self.keep_offline(cx, id, identity, partition);
             }
             if self.offline.remove(&id) {
-                self.corrupt.remove(&id);
+                self.corrupt.remove(id);
             }
         }
 
@@ -552,10 +491,7 @@ impl Replicas {
         // Its log may have gaps, which following would not fill.
         if is_listed {
             self.table.take_offline(cx.logs, id);
-            self.report_corruption(id);
-            let was_listed =
-                core::mem::replace(&mut self.corrupt.get_mut(&id).expect("reported above").is_listed, true);
-            if !was_listed {
+            if self.corrupt.insert_listed(id) {
                 self.repairs.handle_gaps(cx.logs.partition(id));
             }
         }
@@ -605,8 +541,7 @@ impl Replicas {
         assert!(!self.is_online(id) && cx.logs.log_end_offset(id) == Offset(0), "a placeholder is never used");
         self.offline.insert(id);
         if cx.broker_epoch.is_some() && partition.replicas.len() > 1 {
-            self.report_corruption(id);
-            self.corrupt.get_mut(&id).expect("reported above").assigned_at = Some(identity);
+            self.corrupt.insert_offline(id, identity);
         }
     }
 
@@ -779,6 +714,9 @@ impl Replicas {
 
         let transfers = self.low_disk.poll(cx, &mut self.table);
         let mut records = self.poll_proposals(cx);
+        if self.corrupt.poll_at.is_some_and(|at| at <= cx.now.monotonic) {
+            self.corrupt.poll(cx, &self.repairs, &mut records);
+        }
         if self.table.report_at.take_if(|at| *at <= cx.now.monotonic).is_some() {
             let registered_at = self.registered_at.expect("only a registered broker reports");
             records.extend(log_reports::collect(cx, &mut self.table, &self.repairs, registered_at));
@@ -807,6 +745,7 @@ impl Replicas {
             self.resubmit_at,
             self.table.report_at,
             self.repairs.poll_at,
+            self.corrupt.poll_at,
         ];
         deadlines.into_iter().flatten().chain([check_at]).min()
     }
@@ -816,14 +755,9 @@ impl Replicas {
         records.extend(self.repairs.poll(cx, &mut self.table.tiering));
         while let Some((id, conclusion)) = self.repairs.conclusions.pop() {
             let Some(&Replica { topic_id, index, .. }) = self.table.get(id) else { continue };
-            match self.corrupt.get(&id) {
-                Some(repair) if repair.is_listed => self.resubmit_at = Some(Instant::ZERO),
-                Some(repair) if conclusion == Conclusion::Repaired && repair.source.is_none() => {
-                    drop(self.corrupt.remove(&id))
-                }
-                None if conclusion == Conclusion::NeedsReset => self.report_corruption(id),
-                None if conclusion == Conclusion::Repaired => self.verify_replicas(cx, id),
-                Some(_) | None => {}
+            self.corrupt.handle_conclusion(cx, id, conclusion);
+            if conclusion == Conclusion::NeedsReset {
+                self.report_corruption(id);
             }
 
             // Otherwise the next lag check retries the truncation.
@@ -831,14 +765,6 @@ impl Replicas {
                 self.reconcile_key(cx, topic_id, index);
             }
         }
-    }
-
-    /// Has all in-sync replicas of a partition verified now. Corruption is seldom alone, and the next scrub may be days away.
-    fn verify_replicas(&mut self, cx: &ReplicaContext<'_>, id: PartitionId) {
-        let log = cx.logs.partition(id);
-        let Some(state) = cx.image.partition(log.topic_id(), PartitionIndex(log.index())) else { return };
-        self.unsent_checks
-            .extend(state.isr.iter().map(|broker| (id, *broker, Call::CheckReplica { broker: broker.0 })));
     }
 
     /// Adds an offline replica for a log. The high watermark of a sole replica is its durable end.
@@ -1001,7 +927,7 @@ impl Replicas {
         }
     }
 
-    /// Returns the ISR changes and replica resets that are due for submission.
+    /// Returns the ISR changes and shard moves that are due for submission.
     fn poll_proposals(&mut self, cx: &mut ReplicaContext<'_>) -> Vec<MetadataRecord> {
         let now = cx.now.monotonic;
         let mut records = Vec::new();
@@ -1011,7 +937,6 @@ impl Replicas {
             let is_pending = |id: &PartitionId| self.table.leader(*id).is_some_and(|leader| leader.proposal.is_some());
             let pending: Vec<_> = self.table.ids().filter(is_pending).collect();
             self.table.unsent_proposals.extend(pending);
-            self.request_resets(cx, &mut records);
             self.request_returns(cx, &mut records);
         }
 
@@ -1023,7 +948,7 @@ impl Replicas {
             }
         }
 
-        if !records.is_empty() || !self.corrupt.is_empty() {
+        if !records.is_empty() {
             self.resubmit_at.get_or_insert(now + PROPOSAL_RETRY);
         }
         records
@@ -1038,110 +963,6 @@ impl Replicas {
             changes.extend(self.table.leader(id).and_then(|leader| leader.proposal.clone()));
         }
         changes
-    }
-
-    /// Advances each corrupt replica. One that must discard records first looks for an intact in-sync copy.
-    fn request_resets(&mut self, cx: &mut ReplicaContext<'_>, records: &mut Vec<MetadataRecord>) {
-        let broker_id = BrokerId(cx.config.node_id);
-        self.corrupt.retain(|id, repair| {
-            if !cx.logs.exists(*id) {
-                return false;
-            }
-            let log = cx.logs.partition(*id);
-            let topic_id = log.topic_id();
-            let partition = PartitionIndex(log.index());
-
-            // The repair ends once the replica has been replaced, or if there is no other replica.
-            let identity = *repair.assigned_at.get_or_insert(log.assigned_at());
-            let Some(state) = cx.image.partition(topic_id, partition) else { return false };
-            let assigned_at = state.assigned_at(broker_id);
-            if assigned_at > identity || state.replicas.len() == 1 {
-                return false;
-            }
-
-            if repair.is_listed {
-                // It is repaired, or an unclean election has made its log the partition's.
-                if !state.recovery.corrupt.contains(&broker_id) {
-                    return false;
-                }
-                // Nothing is left to protect.
-                if log.log_start() == log.log_end() {
-                    repair.source = state.leader;
-                }
-            }
-
-            if cx.awaits_operator(log) {
-                return true;
-            }
-
-            let mut step = Rejoin::Reset;
-            if repair.is_listed && log.log_start() < log.log_end() {
-                let (Some(leader), Some(epoch)) = (state.leader, cx.broker_epoch) else { return true };
-                if log.is_truncating() || self.repairs.keeps_offline(*id) || records.len() >= RESETS_PER_SUBMISSION_MAX
-                {
-                    return true;
-                }
-
-                // A lost entry may have replaced segments, whose files then differ from their metadata.
-                if log.config().cleanup_policy.compact && repair.integrity.is_none() {
-                    match cx.logs.check_integrity(cx.now.monotonic, *id) {
-                        Integrity::Unknown => {}
-                        integrity => {
-                            repair.integrity = Some(integrity);
-                            self.resubmit_at = Some(Instant::ZERO);
-                        }
-                    }
-                    return true;
-                }
-
-                // A gap may be filled or deleted at any time, so an outline is used once.
-                let Some(outline) = repair.outline.take().filter(|it| it.leader_epoch == state.leader_epoch.0) else {
-                    if repair.describe_at <= cx.now.monotonic {
-                        repair.describe_at = cx.now.monotonic + Micros(PROPOSAL_RETRY.0 / 2);
-                        self.unsent_checks.push((*id, leader, Call::DescribeLog));
-                    }
-                    return true;
-                };
-
-                let may_discard = cx.accepts_loss(log) || state.recovery.overruled.contains(&broker_id);
-                if rejoin::is_ahead(log, &outline, state.recovery.unclean_epoch) && !may_discard {
-                    let log = log_reports::range_of(log, &self.repairs);
-                    let report =
-                        LogReport { topic_id, partition, leader_epoch: state.leader_epoch, log, has_waited: false };
-                    records.push(MetadataRecord::ReportLogs { broker_id, epoch, reports: [report].into() });
-                    return true;
-                }
-
-                if repair.integrity != Some(Integrity::Corrupt) {
-                    step = rejoin::plan(log, &outline, state.recovery.diverged_at(broker_id).map(Offset));
-                }
-                if step == Rejoin::Follow {
-                    records.push(MetadataRecord::ReplicaRepaired { broker_id, epoch, topic_id, partition });
-                    // The loss may also have hit its backlog.
-                    if log.has_backlog() {
-                        cx.logs.check_integrity(cx.now.monotonic, *id);
-                    }
-                    return true;
-                }
-            }
-
-            // Only an in-sync replica is known to have every committed record.
-            repair.source.take_if(|source| !state.isr.contains(source));
-            if repair.source.is_none() {
-                let others = state.isr.iter().filter(|other| **other != broker_id);
-                self.unsent_checks.extend(others.map(|other| (*id, *other, Call::CheckReplica { broker: other.0 })));
-            } else if let Rejoin::Truncate(end) = step
-                && !repair.has_truncated
-            {
-                repair.has_truncated = true;
-                cx.log(LogLevel::Info, format!("fetching {}-{partition} again from offset {end}", log.topic()));
-                // After a failure, the replica is reset.
-                let _ = cx.logs.truncate(*id, end, cx.actions);
-            } else if records.len() < RESETS_PER_SUBMISSION_MAX {
-                records.push(MetadataRecord::ResetReplica { broker_id, topic_id, partition, assigned_at });
-            }
-            true
-        });
     }
 }
 
