@@ -273,7 +273,7 @@ pub(crate) struct Transition<'a> {
     offset: u64,
     /// See [`crate::MetadataImage::tracks_recovery`].
     tracks_recovery: bool,
-    /// Whether an election waits for the ELR members that are not available.
+    /// Whether an election waits for the ELR members and corrupt replicas that are not available, and for repairs.
     awaits_absent: bool,
     bumps_leader_epoch: bool,
     bumps_partition_epoch: bool,
@@ -400,9 +400,7 @@ impl<'a> Transition<'a> {
             Loss::Unbounded if self.tracks_recovery => {
                 self.disqualify(id);
                 remove(&mut self.new.last_known_elr, id);
-                if !self.new.recovery.corrupt.contains(&id) {
-                    self.new.recovery.corrupt.push(id);
-                }
+                self.new.recovery.set_corrupt(id);
             }
 
             // The rules of release 0.4.0.
@@ -473,7 +471,8 @@ impl<'a> Transition<'a> {
         self.new.replicas.iter().copied().filter(|id| members.contains(id) && self.is_available(*id)).collect()
     }
 
-    /// Lets the most complete available ELR member take over from an empty ISR, unless logs are still awaited.
+    /// Lets the most complete available ELR member take over from an empty ISR, unless logs are still awaited. A corrupt
+    /// replica with a longer log takes precedence.
     fn elect_from_elr(&mut self) {
         if self.new.elr.is_empty() {
             return self.elect_restored();
@@ -482,25 +481,34 @@ impl<'a> Transition<'a> {
         let PartitionAssignment { elr, recovery, .. } = &self.new;
         let available = self.available(elr);
         let corrupt = self.available(&recovery.corrupt);
-        let must_compare = self.tracks_recovery && elr.len() + corrupt.len() > 1;
+        let has_absent = available.len() < elr.len() || recovery.restorable().any(|id| !corrupt.contains(&id));
+        let must_compare = self.tracks_recovery && (has_absent || elr.len() + corrupt.len() > 1);
         let lacks_report = available.iter().chain(&corrupt).any(|id| recovery.log(*id).is_none());
-        if must_compare && (lacks_report || (self.awaits_absent && available.len() < elr.len())) {
+        if must_compare && (lacks_report || (self.awaits_absent && has_absent)) {
             return;
         }
 
-        let Some(leader) = recovery.most_complete(&available) else { return };
+        let Some(mut leader) = recovery.most_complete(&available) else { return };
+        if let Some(longer) = recovery.longer_than(leader, &corrupt, self.awaits_absent) {
+            if recovery.log(longer).is_some_and(|log| log.has_gaps) {
+                return;
+            }
+            leader = longer;
+        }
+
         if must_compare && available.len() == 1 {
             self.new.recovery.keep_longer_logs(leader);
         }
+        self.new.recovery.forget_replica(leader);
         self.expand_isr(leader);
     }
 
-    /// Ends an outage in which all replicas have lost records, once one has got them back from the others.
+    /// Ends an outage in which all candidates have lost records, once a replica has got them back from the others.
     fn elect_restored(&mut self) {
         if let Some(id) = self.new.recovery.restored(&self.new.replicas)
             && self.is_available(id)
         {
-            self.new.recovery.forget_replica(id);
+            self.new.recovery.accept_log(id, &self.new.replicas);
             self.expand_isr(id);
         }
     }
@@ -568,7 +576,7 @@ impl<'a> Transition<'a> {
             self.new.recovery.overrule(self.old.replicas.iter().copied().filter(|other| *other != id));
         }
         self.elect_alone(id);
-        self.new.recovery.forget_replica(id);
+        self.new.recovery.accept_log(id, &self.new.replicas);
         self.new.recovery.ahead.clear();
         if self.tracks_recovery {
             self.new.recovery.unclean_epoch = LeaderEpoch(self.old.leader_epoch.0.saturating_add(1));
@@ -582,6 +590,23 @@ impl<'a> Transition<'a> {
             self.disqualify(id);
             self.assign(id);
             self.bump_leader_epoch();
+        }
+    }
+
+    /// Has the unavailable replicas fetch their logs again from `offset`, where the others give up records without asking them.
+    pub(crate) fn give_up(&mut self, offset: i64) {
+        // Without a leader, they may have the only complete logs.
+        if self.old.leader.is_none() {
+            return;
+        }
+
+        for &id in &self.old.replicas {
+            if !self.is_available(id) {
+                self.disqualify(id);
+                self.new.recovery.set_diverged(id, offset);
+                // The leader must forget its progress.
+                self.bump_leader_epoch();
+            }
         }
     }
 

@@ -20,7 +20,7 @@ use corelog_storage::compaction::repair::{
     EXCERPT_BYTES_MAX, Excerpt, Patch, PatchKind, RepairEvent, RepairOutcome, RepairRequest, Unusable, Wanted,
 };
 use corelog_storage::log::partition_log::PartitionLog;
-use corelog_storage::{CorruptSegment, Fetched, LogStore, PartitionId, Read, ReadId, ReadOwner, ReadRequest};
+use corelog_storage::{CorruptSegment, Fetched, LogStore, Marker, PartitionId, Read, ReadId, ReadOwner, ReadRequest};
 use corelog_tiering::Tiering;
 use corelog_wire::error_code::ErrorCode;
 
@@ -55,6 +55,8 @@ struct Task {
     /// It was found intact, and is remembered only to delay the next survey.
     is_intact: bool,
     fills_gap: bool,
+    /// See [`Attempt::is_gap_unfillable`].
+    is_gap_unfillable: bool,
     /// The attempts at the gap that were repeated for a busy source.
     gap_retries: u32,
     /// See [`CorruptSegment::has_failed_task`].
@@ -72,6 +74,8 @@ struct Attempt {
     unrepaired: Vec<UnrepairedRange>,
     /// See [`Search::has_busy_source`].
     has_busy_source: bool,
+    /// Whether a part of the gap has no usable copy, as opposed to a source that is down or busy.
+    is_gap_unfillable: bool,
     /// Whether some records exist only in a copy that this log cannot take them from.
     has_incompatible_copy: bool,
 }
@@ -252,6 +256,11 @@ impl Repairs {
         self.tasks_of(id).any(|task| task.fills_gap)
     }
 
+    /// Returns whether the last attempt at a gap of a replica has shown that waiting will not fill it.
+    pub(crate) fn has_unfillable_gap(&self, id: PartitionId) -> bool {
+        self.tasks_of(id).any(|task| task.is_gap_unfillable)
+    }
+
     /// Returns whether an offline replica must stay so: readers would skip its gaps, and a truncation would interrupt its repair.
     pub(crate) fn keeps_offline(&self, id: PartitionId) -> bool {
         self.tasks_of(id).any(|task| task.fills_gap || task.has_failed_task)
@@ -334,6 +343,7 @@ impl Repairs {
                     search: None,
                     unrepaired: Vec::new(),
                     has_busy_source: false,
+                    is_gap_unfillable: false,
                     has_incompatible_copy: false,
                 });
                 return;
@@ -422,6 +432,7 @@ impl Repairs {
         let retries_gap = attempt.has_busy_source && !is_leaderless && task.gap_retries < PATIENT_ATTEMPTS;
         task.gap_retries += u32::from(retries_gap);
         task.fills_gap &= !fills_gap || ((is_leaderless || retries_gap) && *outcome == RepairOutcome::Unchanged);
+        task.is_gap_unfillable = task.fills_gap && attempt.is_gap_unfillable;
         task.has_failed_task &= awaits_source;
         let unrepaired = if let RepairOutcome::Failed(_) = outcome {
             known_holes(cx.logs.partition(id), segment)
@@ -560,17 +571,26 @@ impl Attempt {
         let Search { missing_end: end, is_lost, .. } = *search;
         let from = search.wanted.from;
         self.has_busy_source |= search.has_busy_source;
+        self.is_gap_unfillable = search.wanted.is_gap() && (is_lost || search.has_incompatible_copy);
 
         // The replica manager decides about a gap that stays, unless it is in all replicas and so prevents an election.
         let is_leaderless = assignment(cx, log).is_some_and(|it| it.leader.is_none());
-        if search.wanted.is_gap() && !(is_lost && is_leaderless) {
+        let is_gap = search.wanted.is_gap();
+        let given_up_end = given_up_end(log, from);
+        if is_gap && !(is_lost && (is_leaderless || given_up_end.is_some())) {
             return cx.logs.patch(Patch { end, kind: PatchKind::Missing });
         }
 
-        if let Some(given_up_end) = given_up_end(log, from)
+        // The transactions that are open at a gap are known once the producer state includes all earlier batches.
+        let awaits_rebuild = is_gap && (log.needs_rebuild() || log.gaps().any(|gap| gap.end <= from));
+        self.has_busy_source |= awaits_rebuild;
+
+        if let Some(given_up_end) = given_up_end
             && !search.has_busy_source
+            && !awaits_rebuild
         {
-            let end = end.min(given_up_end);
+            // All replicas must have the same offsets for their abort markers.
+            let end = given_up_end.min(if is_gap { search.wanted.offsets().end } else { end });
             cx.log(
                 LogLevel::Warn,
                 format!("giving up offsets {from} to {} of {}-{}", end - 1, log.topic(), log.index()),
@@ -618,6 +638,35 @@ impl Search {
             is_lost,
             has_busy_source: false,
             has_incompatible_copy: false,
+        }
+    }
+}
+
+/// Aborts the open transactions of a new leader that is known to have lost its last batches. If an abort marker was among those, its
+/// producer's next commit would include the aborted records.
+pub(crate) fn abort_after_lost_end(cx: &mut ReplicaContext<'_>, id: PartitionId) {
+    let log = cx.logs.partition(id);
+    if log.former_end().is_none_or(|end| end <= log.log_end()) {
+        return;
+    }
+
+    let name = format!("{}-{}", log.topic(), log.index());
+    let open = log.producers().iter().filter(|(_, producer)| producer.transaction_first_offset.is_some());
+    let markers: Vec<_> = open
+        .map(|(producer_id, producer)| Marker {
+            producer_id,
+            producer_epoch: producer.epoch,
+            coordinator_epoch: producer.coordinator_epoch.max(0),
+            is_commit: false,
+            transaction_version: 0,
+        })
+        .collect();
+
+    for marker in markers {
+        let subject = format!("the transaction of producer {} in {name}, whose marker may be lost", marker.producer_id);
+        match cx.logs.append_marker(cx.now, id, marker) {
+            Ok(_) => cx.log(LogLevel::Warn, format!("aborted {subject}")),
+            Err(error) => cx.log(LogLevel::Error, format!("cannot abort {subject}: {error}")),
         }
     }
 }
