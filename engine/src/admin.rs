@@ -32,7 +32,7 @@ use tokio::sync::{Mutex, MutexGuard};
 use self::connections::{Handler, Limits};
 use self::load::LoadHistory;
 use self::thread::{STACK_BYTES, ServerThread};
-use crate::metrics::{MetricsCollector, Scraper};
+use crate::metrics::{MetricsCollector, Scope, Scraper};
 use crate::net::listener::{ListenError, Listener};
 use crate::runtime::limits::lower_thread_priority;
 use crate::tls::TlsListener;
@@ -149,10 +149,10 @@ fn router(
         .merge(pages))
 }
 
-async fn scrape(scraper: &Mutex<Scraper>) -> MutexGuard<'_, Scraper> {
+async fn scrape(scraper: &Mutex<Scraper>, scope: Scope) -> MutexGuard<'_, Scraper> {
     let requested_at = Instant::now();
     let mut scraper = scraper.lock().await;
-    scraper.refresh(requested_at).await;
+    scraper.refresh(requested_at, scope).await;
     scraper
 }
 
@@ -163,5 +163,5 @@ async fn metrics(State(scraper): State<Arc<Mutex<Scraper>>>, headers: HeaderMap)
             true => "application/openmetrics-text; version=1.0.0; charset=utf-8",
             false => "text/plain; version=0.0.4; charset=utf-8",
         };
-    ([(header::CONTENT_TYPE, content_type)], scrape(&scraper).await.encode())
+    ([(header::CONTENT_TYPE, content_type)], scrape(&scraper, Scope::WithLag).await.encode())
 }

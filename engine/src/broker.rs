@@ -898,8 +898,8 @@ impl StateMachine for Machine {
         Machine::record_elapsed(self, now, corelog_base::types::Micros(elapsed_us));
     }
 
-    fn prepare_snapshot(&mut self, now: Now) {
-        Machine::prepare_metrics(self, now);
+    fn prepare_snapshot(&mut self, now: Now, includes_lag: bool) {
+        Machine::prepare_metrics(self, now, includes_lag);
     }
 
     fn is_preparing_snapshot(&self) -> bool {

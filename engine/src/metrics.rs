@@ -14,4 +14,4 @@ mod scraper;
 
 pub(crate) use collector::Scrape;
 pub use collector::{MetricsCollector, Phase, ReactorSnapshot};
-pub(crate) use scraper::Scraper;
+pub(crate) use scraper::{Scope, Scraper};

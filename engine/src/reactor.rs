@@ -342,7 +342,8 @@ impl<D: StateMachine> Reactor<D> {
             }
             Token::Scrape => {
                 if self.scrape.is_none() && !std::mem::replace(&mut self.is_scrape_requested, true) {
-                    self.machine.prepare_snapshot(self.now);
+                    let includes_lag = self.metrics.as_ref().is_some_and(MetricsCollector::includes_lag);
+                    self.machine.prepare_snapshot(self.now, includes_lag);
                 }
                 if !completion.more() {
                     self.watch_scrapes();

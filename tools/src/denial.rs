@@ -27,6 +27,7 @@ const NEEDS: &[(&str, Needs)] = &[
     ("acl list", &[(CLUSTER, "Describe")]),
     ("acl", &[(CLUSTER, "Alter")]),
     ("bench", &[(TOPIC, "Create, Write, Read and Delete"), (GROUP, "Read"), (TRANSACTION, "Write")]),
+    ("client", &[(CLUSTER, "Describe")]),
     ("cluster balance", MOVING_REPLICAS),
     ("cluster drain", MOVING_REPLICAS),
     ("cluster elect-leaders", &[(CLUSTER, "Alter"), (TOPIC, "Describe")]),

@@ -72,6 +72,8 @@ enum Command {
     Config(command::config::Config),
     /// Inspect consumer groups, reset their offsets or delete them
     Group(command::group::Group),
+    /// List the connected clients with their traffic, errors and throttling
+    Client(command::client::Client),
     /// Inspect transactions or abort hanging ones
     Txn(command::txn::Txn),
     /// Create, list and delete SCRAM users
@@ -118,6 +120,7 @@ impl Command {
             Self::Topic(topic) => topic.run(),
             Self::Config(config) => config.run(),
             Self::Group(group) => group.run(),
+            Self::Client(client) => client.run(),
             Self::Txn(txn) => txn.run(),
             Self::User(user) => user.run(),
             Self::Acl(acl) => acl.run(),

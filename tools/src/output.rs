@@ -2,12 +2,14 @@
 //!
 //! A terminal gets aligned columns with headings. A pipe gets tab-separated fields without headings, colour or padding.
 //! A closed pipe ends the command successfully.
+//! Tables, headings and JSON have no control characters, because clients choose the ids that they show.
 
 use std::collections::BTreeMap;
 use std::io::{BufWriter, ErrorKind, IsTerminal, StdoutLock, Write};
 use std::time::{Duration, Instant};
 
 use comfy_table::{CellAlignment, presets};
+use corelog_wire::printable::printable;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use crate::denial;
@@ -84,11 +86,13 @@ impl Output {
 
     /// Prints JSON: indented on a terminal, otherwise on one line.
     pub(crate) fn json(&mut self, value: &serde_json::Value) -> Result<(), OutputError> {
-        if self.is_terminal { self.line(format_args!("{value:#}")) } else { self.line(value) }
+        let text = if self.is_terminal { format!("{value:#}") } else { value.to_string() };
+        text.lines().try_for_each(|line| self.line(printable(line)))
     }
 
     /// Prints a heading, on a terminal only.
     pub(crate) fn heading(&mut self, text: &str) -> Result<(), OutputError> {
+        let text = printable(text);
         match (self.is_terminal, self.has_colour) {
             (false, _) => Ok(()),
             (true, true) => self.line(format_args!("\x1b[1m{text}\x1b[0m")),
@@ -134,7 +138,7 @@ impl Table {
 
     /// Adds a row, with a cell for each heading.
     pub(crate) fn row(&mut self, cells: impl IntoIterator<Item = String>) {
-        let cells: Vec<_> = cells.into_iter().map(|cell| cell.replace(['\t', '\n', '\r'], " ")).collect();
+        let cells: Vec<_> = cells.into_iter().map(|cell| printable(&cell.replace(['\t', '\n', '\r'], " "))).collect();
         assert_eq!(cells.len(), self.headings.len(), "a row has a cell for each heading");
         self.rows.push(cells);
     }
@@ -209,6 +213,11 @@ pub(crate) fn is_internal(topic: &str) -> bool {
 /// Formats a table cell that may have no value.
 pub(crate) fn or_dash(value: Option<impl ToString>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
+}
+
+/// Formats a table cell that may be empty.
+pub(crate) fn text_or_dash(text: &str) -> String {
+    if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
 
 /// Formats a count with a pluralized noun: `1 record`, `12 records`.

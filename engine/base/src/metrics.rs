@@ -7,6 +7,7 @@ mod cluster;
 mod commits;
 mod histogram;
 mod load;
+mod quotas;
 mod requests;
 mod snapshot;
 mod window;
@@ -16,12 +17,13 @@ pub use commits::CommitStats;
 use corelog_wire::record_batch::InvalidRecords;
 pub use histogram::Histogram;
 pub use load::LoadSource;
+pub use quotas::{QUOTA_STATS_MAX, QuotaKind, QuotaStats};
 pub use requests::{ApiStats, Received, RequestStats, VERSIONS_MAX};
 pub use snapshot::{
-    CleanerStats, ControlStats, DeviceStats, GROUP_LABEL_BYTES_MAX, GroupSnapshot, LogStats, MetricsSnapshot,
-    NodeStats, PartitionStats, ReadCounts, ReplicationStats, RestartStats, SchedulePartitionStats, ScheduleStats,
-    ScrubStats, ServerStats, ShareCounts, SharePartitionStats, ShareProgress, ShareRequestCounts, TieringStats,
-    TopicStats,
+    CleanerStats, CommittedStats, ControlStats, DeviceStats, GROUP_LABEL_BYTES_MAX, GroupSnapshot, LogStats,
+    MetricsSnapshot, NodeStats, PartitionStats, ReadCounts, ReplicationStats, RestartStats, SchedulePartitionStats,
+    ScheduleStats, ScrubStats, ServerStats, ShareCounts, SharePartitionStats, ShareProgress, ShareRequestCounts,
+    TieringStats, TopicStats,
 };
 pub use window::{Window, WindowStats};
 

@@ -20,6 +20,7 @@ use corelog_wire::api_key::ApiKey;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::FrameBuffer;
 
+use crate::clients::Clients;
 use crate::epoch_bumps::RefusedProducers;
 use crate::quota::Quotas;
 use crate::security::authorizer::Operations;
@@ -36,6 +37,7 @@ pub(crate) struct Context<'a> {
     pub(crate) refused_producers: &'a mut RefusedProducers,
     pub(crate) metadata: &'a mut Metadata,
     pub(crate) quotas: &'a mut Quotas,
+    pub(crate) clients: &'a mut Clients,
     /// `None` if ACLs are not enforced.
     pub(crate) authorizer: Option<&'a Authorizer>,
     pub(crate) audit: &'a AuditLog,

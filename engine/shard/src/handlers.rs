@@ -16,7 +16,6 @@
 //! 6. `tests/tests/broker/authorization/cases.rs`: add a request, its ACLs, and its errors without them.
 
 pub(crate) mod access;
-mod client_info;
 pub(crate) mod delayed;
 mod described;
 mod gather;
@@ -148,6 +147,7 @@ use corelog_base::types::{Instant, Micros, ShardId};
 use corelog_wire::acl::{AclOperation, ResourceType};
 use corelog_wire::api;
 use corelog_wire::api_key::ApiKey;
+use corelog_wire::connections::ConnectionList;
 use corelog_wire::error_code::ErrorCode;
 use delayed::{
     DelayedOperation, Gather, Gathered, ReadBudget, ReadStatus, Registrations, Routed, Status, Trigger, TryComplete,
@@ -377,6 +377,7 @@ delayed_operations! {
     QueuedWrite(write_permit::QueuedWrite): [Expired];
     Proposals(proposals::DelayedProposals): [ProposalResult, Expired];
     StableOffsets(groups::offset_fetch::DelayedStableOffsets): [Expired, GroupWritten];
+    ListConnections(DelayedGather<PerShard<ConnectionList>>): [] gathers ConnectionList;
     DescribeLogDirs(DelayedGather<PerShard<cluster::describe_log_dirs::PartitionsByTopic>>): []
         gathers cluster::describe_log_dirs::PartitionsByTopic;
     AlterReplicaLogDirs(DelayedGather<PerShard<cluster::alter_replica_log_dirs::MoveResults>>): []
@@ -407,7 +408,7 @@ delayed_operations! {
             OriginHasRecords]
         gathers Vec<records::fetch::sub_fetch::SubFetched>;
     InitProducerId(records::init_producer_id::DelayedInitProducerId): [ProposalResult];
-    ListOffsets(records::list_offsets::DelayedListOffsets): [LookupDone, Expired]
+    ListOffsets(records::list_offsets::DelayedListOffsets): [LookupDone, CallReturned, Expired]
         gathers Vec<(usize, api::list_offsets::ListOffsetsPartitionResponse)>;
     OffsetForLeaderEpoch(DelayedGather<PerPartition<api::offset_for_leader_epoch::EpochEndOffset>>): []
         gathers Vec<(usize, api::offset_for_leader_epoch::EpochEndOffset)>;

@@ -8,6 +8,7 @@
 
 extern crate alloc;
 
+mod clients;
 mod context;
 mod epoch_bumps;
 mod fetch_session;

@@ -98,9 +98,9 @@ impl Machine {
     }
 
     /// See [`Shard::prepare_metrics`].
-    pub fn prepare_metrics(&mut self, now: Now) {
+    pub fn prepare_metrics(&mut self, now: Now, includes_lag: bool) {
         if let Self::Shard(shard) = self {
-            shard.prepare_metrics(now);
+            shard.prepare_metrics(now, includes_lag);
         }
     }
 

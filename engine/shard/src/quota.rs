@@ -12,18 +12,26 @@
 
 mod rate;
 mod rules;
+mod throttles;
 
+use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::format;
 use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 
 use corelog_base::config::BrokerConfig;
 use corelog_base::limits;
+use corelog_base::metrics::{MetricsSnapshot, QuotaStats};
 use corelog_base::types::{Instant, Micros, Principal};
 use corelog_metadata::{MetadataImage, QuotaEntity, QuotaLimit};
 use rate::{Rate, TokenBucket, Windows};
 pub(crate) use rules::Kind;
-use rules::{Level, Rules};
+use rules::{Level, Rules, config_key};
+use throttles::{ThrottleLog, Throttles};
+
+use crate::clients::shortened;
+use crate::security::audit::Quoted;
 
 /// Delay before new usage is reported to the other shards.
 pub(crate) const EXCHANGE_INTERVAL: Micros = Micros::from_millis(100);
@@ -34,7 +42,7 @@ const IDLE_MS: u64 = 3_600_000;
 /// Granularity of the LRU timestamps.
 const LAST_USED_MS: u64 = 1_000;
 
-/// Number of quota types measured as a [`Rate`]: all but mutations.
+/// Number of quota types limited by a [`Rate`]: all but mutations.
 const RATES: usize = 3;
 
 /// Generational handle to a tracked client. After eviction it behaves like [`Self::UNTRACKED`].
@@ -78,6 +86,7 @@ pub(crate) struct Quotas {
     unreported: BTreeSet<u32>,
     /// Clients of the requests dispatched since request time was last charged.
     dispatched: Vec<Client>,
+    log: ThrottleLog,
 }
 
 /// A pair of user and client id. With one of them empty, it holds the usage that all such pairs have in common.
@@ -94,9 +103,21 @@ struct Slot {
     unreported: Usage,
 }
 
+impl Slot {
+    /// Returns the user and the client id. See [`Quotas::find`] for their encoding.
+    fn names(&self) -> (&str, &str) {
+        let mut characters = self.name.chars();
+        let user_bytes = characters.next().map_or(0, |length| length as usize);
+        let names = characters.as_str();
+        names.split_at_checked(user_bytes).unwrap_or((names, ""))
+    }
+}
+
+/// The arrays are indexed by quota type.
 #[derive(Debug, Default)]
 struct Meters {
-    rates: [Rate; RATES],
+    rates: [Rate; 4],
+    throttles: [Option<Box<Throttles>>; 4],
     mutations: TokenBucket,
 }
 
@@ -118,6 +139,7 @@ impl Quotas {
             exchange_at: None,
             unreported: BTreeSet::new(),
             dispatched: Vec::new(),
+            log: ThrottleLog::default(),
         };
         for (entity, limits) in image.quotas() {
             quotas.rules.set(entity, limits);
@@ -297,13 +319,64 @@ impl Quotas {
         Some((&mut self.clients[index].meters.rates[kind as usize], limit))
     }
 
-    /// Returns the client's current throttle time; 0 if it is within its quota.
+    /// Returns the throttle time for a response to the client, and records it; 0 if the client is within its quota.
     pub(crate) fn throttle_ms(&mut self, client: Client, kind: Kind, now: Instant) -> u32 {
         let windows = self.windows;
         let Some((rate, limit)) = self.rate(client, kind) else { return 0 };
         let excess_ms = rate.excess_ms(windows, limit, now.as_millis());
         let max_ms = if kind == Kind::Request { windows.length_ms } else { i32::MAX as u64 };
-        u32::try_from(excess_ms.min(max_ms)).unwrap_or(i32::MAX as u32)
+        let throttle_ms = u32::try_from(excess_ms.min(max_ms)).unwrap_or(i32::MAX as u32);
+        if throttle_ms > 0 {
+            self.record_throttle(client, kind, throttle_ms, now);
+        }
+        throttle_ms
+    }
+
+    #[cold]
+    fn record_throttle(&mut self, client: Client, kind: Kind, throttle_ms: u32, now: Instant) {
+        let (index, limit) = self.limit(client, kind).expect("a throttled client has a quota");
+        let throttles = self.clients[index].meters.throttles[kind as usize].get_or_insert_default();
+        throttles.record(now, throttle_ms);
+
+        if self.log.admit(now, throttles) {
+            let (user, client_id) = self.clients[client.index as usize].names();
+            self.log.lines.push_back(format!(
+                "throttling user {} with client id {} for {throttle_ms} ms: {}={limit} is exceeded; \
+                 see `corelog client list --throttled`",
+                Quoted(user),
+                Quoted(client_id),
+                config_key(kind),
+            ));
+        }
+    }
+
+    /// Returns the next log line about a throttled client.
+    #[inline]
+    pub(crate) fn poll_log_line(&mut self) -> Option<String> {
+        self.log.lines.pop_front()
+    }
+
+    /// Adds the quotas that have recent usage or throttle times.
+    pub(crate) fn collect_stats(&self, now: Instant, metrics: &mut MetricsSnapshot) {
+        for kind in Kind::ALL {
+            let windows = if kind == Kind::Mutation { self.mutation_windows } else { self.windows };
+            let mut active = Vec::new();
+            for slot in &self.clients {
+                let rate = slot.meters.rates[kind as usize].per_second(windows, now.as_millis());
+                let throttle_ms = slot.meters.throttles[kind as usize].as_ref().map_or(0.0, |it| it.mean_ms(now));
+                if rate > 0.0 || throttle_ms > 0.0 {
+                    let (user, client_id) = slot.names();
+                    active.push(QuotaStats { user, client_id, rate, throttle_ms });
+                }
+            }
+
+            metrics.quotas_omitted += QuotaStats::limit(&mut active);
+            for QuotaStats { user, client_id, rate, throttle_ms } in active {
+                let user = shortened(user).into();
+                let client_id = shortened(client_id).into();
+                metrics.quotas[kind as usize].push(QuotaStats { user, client_id, rate, throttle_ms });
+            }
+        }
     }
 
     /// Charges a fetch response of `bytes` and decides whether its records are sent.
@@ -342,9 +415,16 @@ impl Quotas {
     ) -> MutationDecision {
         let Some((index, limit)) = self.limit(client, Kind::Mutation) else { return MutationDecision::default() };
         let windows = self.mutation_windows;
-        let bucket = &mut self.clients[index].meters.mutations;
-        let (granted, wait_ms) = bucket.take(windows, limit, partitions as f64, strict, now.as_millis());
+        let meters = &mut self.clients[index].meters;
+        let (granted, wait_ms) = meters.mutations.take(windows, limit, partitions as f64, strict, now.as_millis());
+        if granted {
+            meters.rates[Kind::Mutation as usize].record(windows, partitions as f64, now.as_millis());
+        }
+
         let throttle_ms = u32::try_from(wait_ms).unwrap_or(u32::MAX).min(i32::MAX as u32);
+        if throttle_ms > 0 {
+            self.record_throttle(client, Kind::Mutation, throttle_ms, now);
+        }
         MutationDecision { rejected: !granted, throttle_ms }
     }
 

@@ -56,6 +56,7 @@ use read_memory::ReadMemory;
 use scatter_gather::ForwardedRequests;
 use scheduler::{Scheduler, Source, Task};
 
+use crate::clients::ClientInfo;
 use crate::context::Context;
 use crate::fetch_watches::{Change, PartitionKey, Watched, Watcher};
 use crate::handlers::cluster::controller_listener;
@@ -126,7 +127,8 @@ impl KafkaServer {
         }
 
         let must_authenticate = self.authenticator.handle_opened(&env.cx, id, &session);
-        self.connections.insert(&env.cx, id, session);
+        let client = ClientInfo::new(env.cx.now.monotonic, &session);
+        self.connections.insert(&mut env.cx, id, session, client);
         if let Some(isolation) = &self.isolation {
             isolation.handle_opened(env.cx.now.monotonic, &mut self.connections, id);
         }
@@ -150,11 +152,7 @@ impl KafkaServer {
             self.authenticator.handle_moved(id, state.session.clone(), mechanism);
         }
 
-        if let Some(client) = state.client {
-            env.services.clients.insert(id, client);
-        }
-
-        self.connections.insert(&env.cx, id, state.session);
+        self.connections.insert(&mut env.cx, id, state.session, state.client);
         let connection = self.connections.get(id).expect("just inserted");
         connection.authenticated_until = state.authenticated_until;
         connection.affinity = Affinity::after(state.moves);
@@ -592,6 +590,7 @@ impl KafkaServer {
         }
 
         let frame = connection.take_frame().expect("an admitted connection has a frame");
+        env.cx.clients.get(connection.client_key).record_request(env.cx.now.monotonic, frame.len());
         let number = connection.begin();
         let session = connection.session().clone();
         let metadata_offset = env.cx.metadata.image().offset().0;
@@ -663,6 +662,7 @@ impl KafkaServer {
             Progress::Wait => None,
             Progress::Respond(pieces) => Some(pieces),
             Progress::Authenticated(pieces, session, until) => {
+                env.cx.clients.get(connection.client_key).set_principal(&session.principal);
                 connection.log_in(session, until);
                 Some(pieces)
             }
@@ -741,6 +741,8 @@ impl KafkaServer {
 
         request_cx.to.client = client;
         if let Some(connection) = self.connections.get(request_cx.request.id.connection) {
+            request_cx.client_key = Some(connection.client_key);
+            cx.clients.get(connection.client_key).set_client_id(request_cx.client_id);
             connection.client = client;
             connection.affinity.record_request(request_cx.to.api);
             if api.appends_records {
@@ -753,7 +755,8 @@ impl KafkaServer {
     fn resume(&mut self, env: &mut Env<'_>, source: Source) {
         let (request, produce) = self.scheduler.take_suspended(source, &mut self.connections);
         let Some(produce) = produce else { return self.dispatch(env, &request) };
-        let result = RequestContext::new(&env.cx, &request, Attempt::default()).and_then(|request_cx| {
+        let result = RequestContext::new(&env.cx, &request, Attempt::default()).and_then(|mut request_cx| {
+            request_cx.client_key = self.connections.get_open(request.id.connection).map(|it| it.client_key);
             #[cfg(test)]
             self.seen_sessions.push(request_cx.session().clone());
             produce.resume(&mut env.cx, &request_cx)
@@ -789,16 +792,16 @@ impl KafkaServer {
                 }
 
                 let throttle_ms = response.throttle_ms();
-                response.record(&mut env.services.requests);
+                response.record(now, &mut env.services.requests, env.cx.clients.get(connection.client_key));
                 connection.complete(id.number, response.pieces);
-                self.connections.throttle(id.connection, now, throttle_ms);
+                self.enforce_quota(&mut env.cx, id.connection, throttle_ms);
             }
             HandlerResult::NoResponse => {
                 let connection = connection.expect("sub-requests always respond");
                 let throttle_ms = env.cx.quotas.throttle_ms(connection.client, Kind::Produce, now);
                 env.services.requests.record_response(ApiKey::Produce, &ErrorCounts::default(), throttle_ms);
                 connection.complete(id.number, Pieces::new());
-                self.connections.throttle(id.connection, now, throttle_ms);
+                self.enforce_quota(&mut env.cx, id.connection, throttle_ms);
             }
             HandlerResult::SubResponse(results) => {
                 assert!(connection.is_none(), "sub-response to a local request");
@@ -883,6 +886,15 @@ impl KafkaServer {
                     self.scheduler.move_to_back(id.connection);
                 }
             }
+        }
+    }
+
+    /// Applies the throttle time of a response to its connection.
+    #[inline]
+    fn enforce_quota(&mut self, cx: &mut Context<'_>, id: ConnectionId, throttle_ms: u32) {
+        if throttle_ms > 0 {
+            cx.clients.of(id).record_throttle(cx.now.monotonic, throttle_ms);
+            self.connections.throttle(id, cx.now.monotonic, throttle_ms);
         }
     }
 

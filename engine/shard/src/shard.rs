@@ -21,7 +21,7 @@ use apply_metadata::ip_rates;
 use balance::Balance;
 use bytes::Bytes;
 use corelog_base::config::{BrokerConfig, ConnectionBounds, Loggers, TlsSettings};
-use corelog_base::io::{Action, CommitPhase, IoError, OpId, OpOwner, TlsUpdate};
+use corelog_base::io::{Action, CommitPhase, IoError, LogLevel, OpId, OpOwner, TlsUpdate};
 use corelog_base::types::{Instant, Micros, Now, Session, ShardId, ShardTopology};
 use corelog_control::message::ControlMessage;
 use corelog_control::metadata::Metadata;
@@ -38,11 +38,12 @@ use corelog_partition::rpc::PartitionRpc;
 use corelog_partition::transaction_writes::TransactionWrites;
 pub use corelog_storage::recovery::{StartError, StartErrorKind};
 use corelog_storage::superblock::Superblock;
-use corelog_storage::{LogStore, Volume};
+use corelog_storage::{LogStore, ReadOwner, Volume};
 use corelog_wire::frame::FrameBuffer;
 use shard_sync::ShardSync;
 use shutdown::Shutdown;
 
+use crate::clients::Clients;
 use crate::context::Context;
 use crate::epoch_bumps::{RefusedProducer, RefusedProducers};
 pub use crate::handlers::messages::Message;
@@ -78,6 +79,7 @@ pub struct Shard {
     sync: ShardSync,
     balance: Balance,
     quotas: Quotas,
+    clients: Clients,
     authorizer: Option<Authorizer>,
     audit: AuditLog,
     loggers: Arc<Loggers>,
@@ -88,8 +90,8 @@ pub struct Shard {
     has_more: bool,
     /// Whether the connection limits must be sent to the reactor.
     connection_limits_changed: bool,
-    /// Unix time in milliseconds of the last [`Self::prepare_metrics`].
-    scraped_at_ms: i64,
+    /// The time of the last [`Self::prepare_metrics`].
+    scraped_at: Now,
 }
 
 impl Shard {
@@ -143,11 +145,12 @@ impl Shard {
             sync,
             balance: Balance::default(),
             quotas,
+            clients: Clients::default(),
             response_memory: FrameBuffer::default(),
             shutdown: Shutdown::new(superblock),
             has_more: false,
             connection_limits_changed: true,
-            scraped_at_ms: 0,
+            scraped_at: now,
         }
     }
 
@@ -223,8 +226,8 @@ impl Shard {
                 server.handle_connection_moved(&mut env, connection, *state);
             }
             Event::ConnectionClosed { connection } => {
-                env.services.remove_client(connection);
                 server.handle_connection_closed(&mut env, connection);
+                env.remove_client(connection);
                 env.services.close_share_sessions(&mut env.cx, connection);
             }
 
@@ -339,6 +342,9 @@ impl Shard {
             }
         }
         self.audit.poll(now.monotonic, actions);
+        while let Some(message) = self.quotas.poll_log_line() {
+            actions.push(Action::Log { level: LogLevel::Info, message });
+        }
 
         // Requests may be waiting for a budget that was used up.
         self.has_more |= self.logs.recompression.reset();
@@ -412,7 +418,8 @@ impl Shard {
             self.replicas.partitioner_changes.next_deadline(),
             self.metadata.next_deadline(),
             self.services.next_deadline(),
-            self.services.high_watermarks.next_deadline(),
+            self.services.lag_round.next_deadline(),
+            self.services.time_lags.next_deadline(),
             self.shutdown.next_deadline(),
         ];
         Instant::earliest(parts)
@@ -434,6 +441,7 @@ impl Shard {
             refused_producers: &mut self.refused_producers,
             metadata: &mut self.metadata,
             quotas: &mut self.quotas,
+            clients: &mut self.clients,
             authorizer: self.authorizer.as_ref(),
             audit: &self.audit,
             loggers: &self.loggers,
@@ -652,6 +660,9 @@ fn deliver_log_events(server: &mut KafkaServer, env: &mut Env<'_>) {
         replicas.tiering().handle_log_events(&events);
     }
 
+    for (read, result) in events.reads_of(ReadOwner::TimeLag) {
+        env.services.time_lags.handle_read(env.cx.calls, *read, result);
+    }
     env.services.handle_log_events(&mut env.cx.for_coordinator(), &events);
     server.handle_log_events(env, &events);
     env.cx.partitions.recycle_events(events);

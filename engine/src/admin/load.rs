@@ -13,7 +13,7 @@ use corelog_wire::api::describe_cluster::{LoadSample, ShardLoad};
 use corelog_wire::api_key::ApiKey;
 use tokio::sync::Mutex;
 
-use crate::metrics::{ReactorSnapshot, Scraper};
+use crate::metrics::{ReactorSnapshot, Scope, Scraper};
 
 /// The load of the last hour.
 #[derive(Debug, Default)]
@@ -94,7 +94,7 @@ pub(super) async fn sample_loop(history: Arc<LoadHistory>, scraper: Arc<Mutex<Sc
     let mut previous: Option<(Instant, Vec<Counters>)> = None;
     loop {
         tokio::time::sleep(SAMPLE_INTERVAL).await;
-        let scraper = super::scrape(&scraper).await;
+        let scraper = super::scrape(&scraper, Scope::Local).await;
         let shards = scraper.snapshots().filter(|(reactor, _)| reactor.shard.control.is_none());
         let now = Instant::now();
         let current: Vec<_> = shards.map(|(it, is_current)| Counters::new(it, is_current)).collect();

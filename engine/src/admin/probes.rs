@@ -10,7 +10,7 @@ use corelog_base::metrics::RestartStats;
 use tokio::sync::Mutex;
 
 use super::scrape;
-use crate::metrics::{Phase, Scraper};
+use crate::metrics::{Phase, Scope, Scraper};
 
 /// The text of a passed probe, or the reason for its failure.
 type Verdict = Result<String, String>;
@@ -25,7 +25,7 @@ pub(super) fn router() -> Router<Arc<Mutex<Scraper>>> {
 /// Responds with `state` and the remarks of `check`, or with `not`, `state` and its reason.
 fn probe(state: &'static str, check: fn(&Scraper) -> Verdict) -> MethodRouter<Arc<Mutex<Scraper>>> {
     get(move |State(scraper): State<Arc<Mutex<Scraper>>>| async move {
-        match check(&*scrape(&scraper).await) {
+        match check(&*scrape(&scraper, Scope::Local).await) {
             Ok(remarks) => (StatusCode::OK, format!("{state}{remarks}\n")),
             Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, format!("not {state}: {reason}\n")),
         }

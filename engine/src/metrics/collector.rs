@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, RawFd};
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::{fmt, io};
 
@@ -74,6 +74,7 @@ struct ScrapeChannel {
 struct Shared {
     channels: Box<[ScrapeChannel]>,
     phase: AtomicU8,
+    includes_lag: AtomicBool,
     /// Signalled when a snapshot is published.
     published: EventFd,
     credentials: OnceLock<Box<dyn Fn() -> CredentialStats + Send + Sync>>,
@@ -103,6 +104,7 @@ impl MetricsCollector {
         Ok(Self(Arc::new(Shared {
             channels: (0..shard_count).map(|_| channel()).collect::<io::Result<_>>()?,
             phase: AtomicU8::new(Phase::Recovering as u8),
+            includes_lag: AtomicBool::new(false),
             published: event()?,
             credentials: OnceLock::new(),
             services: OnceLock::new(),
@@ -156,11 +158,17 @@ impl MetricsCollector {
     }
 
     /// Requests a snapshot from every reactor.
-    pub(super) fn request_snapshots(&self) {
+    pub(super) fn request_snapshots(&self, includes_lag: bool) {
+        self.0.includes_lag.store(includes_lag, Ordering::Release);
         for channel in &self.0.channels {
             // Fails only if the 64-bit counter overflows.
             let _ = channel.request_fd.write(1);
         }
+    }
+
+    /// Returns whether the latest request is also for the lag of groups.
+    pub(crate) fn includes_lag(&self) -> bool {
+        self.0.includes_lag.load(Ordering::Acquire)
     }
 
     /// Takes the latest snapshot that a shard published since the previous call.

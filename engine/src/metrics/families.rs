@@ -7,6 +7,7 @@ mod credentials;
 mod exporter;
 mod groups;
 mod kafka;
+mod quotas;
 mod schedules;
 mod services;
 mod shards;
@@ -41,6 +42,7 @@ impl Collector for Page {
         kafka::encode(self, &mut out)?;
         exporter::encode(self, &mut out)?;
         groups::encode(self, &mut out)?;
+        quotas::encode(self, &mut out)?;
         share::encode(self, &mut out)?;
         schedules::encode(self, &mut out)?;
         services::encode(&self.services, &mut out)?;

@@ -14,6 +14,15 @@ use crate::runtime::clock;
 /// A shard that takes longer than this to publish a snapshot is reported as unresponsive.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The values that a scrape refreshes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Scope {
+    /// Those that the shards have in memory.
+    Local,
+    /// Also the lag of groups, which needs calls to other nodes and reads from logs.
+    WithLag,
+}
+
 /// Runs one scrape at a time. Requests that arrive during a scrape reuse its result.
 pub(crate) struct Scraper {
     collector: MetricsCollector,
@@ -38,9 +47,10 @@ impl Scraper {
         })
     }
 
-    /// Scrapes all shards, unless a scrape has finished since `requested_at`.
-    pub(crate) async fn refresh(&mut self, requested_at: Instant) {
-        if self.finished_at > Some(requested_at) {
+    /// Scrapes all shards, unless a scrape that covers `scope` has finished since `requested_at`.
+    pub(crate) async fn refresh(&mut self, requested_at: Instant, scope: Scope) {
+        let includes_lag = scope == Scope::WithLag;
+        if self.finished_at > Some(requested_at) && (self.collector.includes_lag() || !includes_lag) {
             return;
         }
         // No reactor runs during recovery.
@@ -48,7 +58,7 @@ impl Scraper {
             // Late responses to an earlier scrape must not count for this one.
             self.take_snapshots();
             self.aggregator.begin_scrape();
-            self.collector.request_snapshots();
+            self.collector.request_snapshots(includes_lag);
             let deadline = tokio::time::Instant::now() + SCRAPE_TIMEOUT;
             while !self.aggregator.is_complete() {
                 let Ok(Ok(_)) = tokio::time::timeout_at(deadline, self.published.read_u64()).await else {

@@ -33,7 +33,7 @@ pub trait StateMachine {
     /// Reports the duration of the preceding call.
     fn record_elapsed(&mut self, _now: Now, _elapsed_us: u64) {}
     /// Starts asynchronous work that the next snapshot needs.
-    fn prepare_snapshot(&mut self, _now: Now) {}
+    fn prepare_snapshot(&mut self, _now: Now, _includes_lag: bool) {}
     /// Whether that work is in progress. It ends in [`Self::poll`].
     fn is_preparing_snapshot(&self) -> bool {
         false

@@ -218,17 +218,19 @@ pub enum ReadOwner {
     Schedule,
     /// The repair of a corrupt replica, here or on another broker.
     Repair,
+    /// The search for the next record of a consumer, whose age is its lag.
+    TimeLag,
 }
 
 impl ReadOwner {
-    /// Returns whether the read copies records within the cluster, so that they do not count as consumed.
+    /// Returns whether the records stay within the cluster, so that they do not count as consumed.
     #[inline]
     fn is_copy(self) -> bool {
-        matches!(self, Self::Follower | Self::Tiering | Self::Schedule | Self::Repair)
+        matches!(self, Self::Follower | Self::Tiering | Self::Schedule | Self::Repair | Self::TimeLag)
     }
 
     /// Indexed by discriminant.
-    const ALL: [Self; 9] = [
+    const ALL: [Self; 10] = [
         Self::Request,
         Self::Follower,
         Self::GroupCoordinator,
@@ -238,6 +240,7 @@ impl ReadOwner {
         Self::Tiering,
         Self::Schedule,
         Self::Repair,
+        Self::TimeLag,
     ];
 }
 

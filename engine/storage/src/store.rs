@@ -634,7 +634,7 @@ impl LogStore {
     ) -> Read {
         let ReadRequest { from, end, max_bytes, min_one_batch, .. } = request;
         let partition = &mut self.partitions[id];
-        partition.counts.fetch_requests += 1;
+        partition.counts.fetch_requests += u64::from(request.owner != ReadOwner::TimeLag);
         assert!(end <= partition.log_end, "the read bound does not exceed the log end");
         if from < partition.log_start || from > end {
             partition.counts.failed_fetch_requests += u64::from(!partition.is_remote_only(from));

@@ -112,7 +112,9 @@ impl Reader {
         cursors: &mut Cursors,
         now: Instant,
     ) -> (Slices, Vec<AbortedTransaction>) {
-        logs.record_remote_read(self.partition, self.bytes);
+        if self.request.owner != ReadOwner::TimeLag {
+            logs.record_remote_read(self.partition, self.bytes);
+        }
         cursors.save(self.partition, self.next_offset, self.cursor, now);
 
         // A transaction that spans several entries was found with each.

@@ -13,6 +13,8 @@ pub enum Feature {
     ShareStateOwners,
     /// The calls that repair batches, the `Unrepaired` fact and the `ReplicaRepaired` record.
     BatchRepair,
+    /// The call that returns a consumer's lag as a time.
+    TimeLag,
 }
 
 impl Feature {
@@ -20,7 +22,7 @@ impl Feature {
     #[must_use]
     pub fn peer_version(self) -> u16 {
         match self {
-            Self::LogRecovery | Self::TypedMetadata | Self::ShareStateOwners | Self::BatchRepair => 5,
+            Self::LogRecovery | Self::TypedMetadata | Self::ShareStateOwners | Self::BatchRepair | Self::TimeLag => 5,
         }
     }
 }

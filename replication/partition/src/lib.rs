@@ -12,8 +12,8 @@ pub mod context;
 mod fetcher;
 mod follower_sessions;
 pub mod handover;
-pub mod high_watermarks;
 mod interface;
+pub mod lag_round;
 mod leader;
 mod log_reports;
 mod low_disk;
@@ -29,6 +29,7 @@ pub mod rpc;
 pub mod shard_balance;
 pub mod share_state;
 mod throttle;
+pub mod time_lag;
 pub mod transaction_writes;
 pub mod transactions;
 

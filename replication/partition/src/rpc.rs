@@ -18,6 +18,7 @@ use core::ops::Range;
 use bytes::Bytes;
 use corelog_base::io::{Action, ConnectId, Pieces};
 use corelog_base::types::{ConnectionId, Instant, Micros, Offset, ProducerEpoch, RequestId, ShardId};
+use corelog_metadata::Feature;
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
 use corelog_storage::compaction::repair::Excerpt;
 use corelog_storage::{Marker, PartitionId};
@@ -96,6 +97,9 @@ pub enum Call {
     },
     /// Returns [`CallOutput::Outline`]. Needs [`corelog_metadata::Feature::BatchRepair`].
     DescribeLog,
+    /// Returns [`CallOutput::TimeLag`] for a consumer at this offset. Without [`Feature::TimeLag`], it fails unless the
+    /// leader is on this broker.
+    TimeLag(Offset),
 }
 
 /// The offsets and leader epochs of a leader's log.
@@ -156,6 +160,8 @@ pub enum CallOutput {
     LacksUntil(Offset),
     /// The result of [`Call::DescribeLog`].
     Outline(Box<LogOutline>),
+    /// A [lag](crate::time_lag) in milliseconds.
+    TimeLag(i64),
 }
 
 /// Adds partitions to a transaction, or only checks that they were added (KIP-890). All succeed or fail together.
@@ -189,14 +195,14 @@ pub enum CallOwner {
     /// An entry of a delayed operation.
     Request(RequestId, usize),
     /// Like [`Self::Request`], with the output.
-    ShareRequest(RequestId, usize),
+    RequestOutput(RequestId, usize),
     /// The share partitions that this shard leads.
     SharePartitions,
     /// The group coordinator's changes to share state.
     ShareGroups,
     /// The schedules that this shard leads.
     Schedules,
-    /// See [`crate::high_watermarks`].
+    /// See [`crate::lag_round`].
     Metrics,
     /// A corrupt replica, and the broker that checks its own copy.
     Repair(PartitionId, BrokerId),
@@ -532,6 +538,10 @@ impl PartitionRpc {
 
         envelope.leader_epoch = partition.leader_epoch.0;
         let is_remote = leader.broker.0 != cx.config.node_id;
+        if is_remote && matches!(envelope.call, Call::TimeLag(_)) && !cx.image.supports(Feature::TimeLag) {
+            return self.results.push_back((owner, id, ErrorCode::UNSUPPORTED_VERSION));
+        }
+
         let deadline = cx.now.monotonic + CALL_TIMEOUT;
         self.pending.insert(id, Pending { owner, deadline, link: is_remote.then_some(leader) });
         if is_remote {
@@ -625,6 +635,7 @@ mod tests {
             | Call::OwnedShareState(_)
             | Call::ReadBatches { .. }
             | Call::DescribeLog
+            | Call::TimeLag(_)
             | Call::ShareState {
                 operation:
                     StateOperation::Create { .. }
@@ -681,6 +692,8 @@ mod tests {
             ("share state output", PeerCalls::Output(id, CallOutput::ShareState(state))),
             ("keyed state output", PeerCalls::Output(id, CallOutput::KeyedState(keyed))),
             ("log bounds output", PeerCalls::Output(id, CallOutput::LogBounds { start: 3, high_watermark: 4 })),
+            ("time lag", request(Call::TimeLag(Offset(7)))),
+            ("time lag output", PeerCalls::Output(id, CallOutput::TimeLag(3))),
             ("read batches", request(Call::ReadBatches { broker: 7, from: Offset(8), max_bytes: 9 })),
             ("describe log", request(Call::DescribeLog)),
             ("excerpt output", PeerCalls::Output(id, CallOutput::Excerpt(excerpt.into()))),
@@ -697,6 +710,7 @@ mod tests {
                 | CallOutput::KeyedState(_)
                 | CallOutput::Excerpt(_)
                 | CallOutput::LacksUntil(_)
+                | CallOutput::TimeLag(_)
                 | CallOutput::Outline(_),
             )) = calls;
             let Piece::Memory(frame) = protocol::header(MessageKind::Rpc, &calls, 0) else { panic!("a file range") };

@@ -55,7 +55,8 @@ pub(crate) struct Group {
 enum GroupCommand {
     /// List groups (columns: group, state, type, protocol)
     List(list::List),
-    /// Show offsets and lag (columns: topic, partition, committed offset, log end offset, lag, member, client, host)
+    /// Show offsets and lag (columns: topic, partition, committed offset, log end offset, lag, member, client, host,
+    /// lag in seconds)
     Describe(describe::Describe),
     /// Reset committed offsets; a dry run without --execute
     ResetOffsets(reset::ResetOffsets),
@@ -274,10 +275,6 @@ impl GroupAdmin {
         offsets(&mut self.driver, topic, partitions, position, false, self.timeout)
             .map_err(|error| Failure::new(format!("cannot list offsets of topic {topic}: {error}")))
     }
-}
-
-fn text_or_dash(text: &str) -> String {
-    if text.is_empty() { "-".to_owned() } else { text.to_owned() }
 }
 
 #[cfg(test)]

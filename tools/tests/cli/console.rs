@@ -352,14 +352,18 @@ fn groups_of_every_type_have_members_and_lag() {
         run(&format!("group reset-offsets {kind} --topic t:0 --to 4 --execute"));
         run(&format!("group reset-offsets {kind} --topic t:1 --to 1 --execute"));
     }
+    // The last column is the time lag, which keeps growing.
+    let rows = |path: &str, id: &str| {
+        Vec::from_iter(get(&broker, path).rows(id).iter().map(|row| row.rsplit_once('|').unwrap().0.to_owned()))
+    };
     let expected = [("classic", 5), ("consumer", 5), ("share", 4), ("streams", 5)];
-    assert_eq!(get(&broker, "/groups").rows("groups"), expected.map(|(it, lag)| format!("{it}|{it}|Empty|1|t|{lag}")));
+    assert_eq!(rows("/groups", "groups"), expected.map(|(it, lag)| format!("{it}|{it}|Empty|1|t|{lag}")));
     assert_eq!(get(&broker, "/groups?sort=lag").column("groups", 0)[0], "share");
     assert_eq!(get(&broker, "/groups?type=share").column("groups", 0), ["share"]);
     assert_eq!(get(&broker, "/groups?filter=SUM").column("groups", 0), ["consumer"]);
-    assert_eq!(get(&broker, "/group?id=classic&sort=-lag").rows("partitions"), ["t|1|–|1|5|4", "t|0|–|4|5|1"]);
+    assert_eq!(rows("/group?id=classic&sort=-lag", "partitions"), ["t|1|–|1|5|4", "t|0|–|4|5|1"]);
     assert!(get(&broker, "/group?id=share").body.contains("<dt>Order</dt><dd>By key</dd>"));
-    assert_eq!(get(&broker, "/group?id=share").rows("partitions"), ["t|0|–|3|5|2", "t|1|–|3|5|2"]);
+    assert_eq!(rows("/group?id=share", "partitions"), ["t|0|–|3|5|2", "t|1|–|3|5|2"]);
 
     // The groups of a topic include one that has no offsets yet, and their lag is that in the topic.
     run("topic create u");
@@ -368,10 +372,7 @@ fn groups_of_every_type_have_members_and_lag() {
     let mut member = connect(&cli.bootstrap, ProducerConfig::default());
     member.client_mut().0.join_group(GroupConfig::new("new", vec!["u".into()]));
     member.until(WAIT_MAX, |client| client.is_group_stable().then_some(())).unwrap();
-    assert_eq!(
-        get(&broker, "/groups?topic=u").rows("groups"),
-        ["classic|classic|Empty|1|1|2", "new|classic|Stable|1|1|–"]
-    );
+    assert_eq!(rows("/groups?topic=u", "groups"), ["classic|classic|Empty|1|1|2", "new|classic|Stable|1|1|–"]);
 }
 
 #[test]

@@ -120,6 +120,7 @@ fn errors_name_the_principal_and_the_operations_that_suffice() {
     for line in [
         "acl list",
         "acl add --principal bob --cluster --operation describe",
+        "client list",
         "cluster balance --execute",
         "cluster log-dirs",
         "cluster replicate 1 --topic orders --execute",

@@ -41,7 +41,7 @@ fn resumes_at_committed_offsets() {
     let expected = [["0", "10", "10", "0"], ["1", "11", "11", "0"], ["2", "10", "12", "2"]];
     for (row, expected) in rows(&described).iter().zip(expected) {
         assert_eq!(
-            (row[0], &row[1..5], &row[5..]),
+            (row[0], &row[1..5], &row[5..8]),
             (topic.as_str(), &expected[..], &["-", "-", "-"][..]),
             "{described}"
         );
@@ -247,7 +247,10 @@ fn reset_offsets_requires_execute() {
     assert!(result.status == 0 && result.err.contains(&format!("group {new} does not exist yet; dry run")));
     cluster.run_ok(&["group", "reset-offsets", &new, "--topic", &one, "--to", "9", "--execute"]);
     let described = cluster.run_ok(&["group", "describe", &new]);
-    assert_eq!(self::rows(&described), [[topic.as_str(), "1", "9", "10", "1", "-", "-", "-"]]);
+    assert_eq!(
+        self::rows(&described).iter().map(|row| &row[..8]).collect::<Vec<_>>(),
+        [[topic.as_str(), "1", "9", "10", "1", "-", "-", "-"]]
+    );
 }
 
 #[test]

@@ -9,6 +9,7 @@ mod administration;
 mod bench;
 mod bench_run;
 mod broker;
+mod clients;
 mod cluster;
 mod command_line;
 mod compare;

@@ -193,7 +193,7 @@ fn unclean_election_is_logged_and_counted_once() {
 }
 
 /// A child process that is killed on drop.
-struct Background(Child);
+pub(crate) struct Background(pub(crate) Child);
 
 impl Drop for Background {
     fn drop(&mut self) {

@@ -177,8 +177,8 @@ const CRATES: &[(&str, &[&str])] = &[
 ];
 
 /// The top-level modules of the shard, lowest first. Each may import only those before it.
-const SHARD_LAYERS: &str = "epoch_bumps purgatory fetch_watches fetch_session quota security telemetry context handlers server \
-    shard node recovery";
+const SHARD_LAYERS: &str = "epoch_bumps purgatory fetch_watches fetch_session security telemetry clients quota context \
+    handlers server shard node recovery";
 
 /// The files under these path prefixes must not form import cycles.
 const ACYCLIC: &[&str] = &["wire/", "engine/", "replication/", "perf/", "tools/"];

@@ -3,8 +3,8 @@
 //! - v1: controllers can be requested (KIP-919); may return MISMATCHED_ENDPOINT_TYPE and UNSUPPORTED_ENDPOINT_TYPE.
 //! - v2: fenced brokers can be requested (KIP-1073).
 //!
-//! The fields with tags from 10,000 on are Corelog's extension, through which tools read the load and the clock of each broker.
-//! Kafka and Corelog 0.2.0 skip them, like any unknown tagged field (KIP-482).
+//! The fields with tags from 10,000 on are Corelog's extension, through which tools read the load, the clock and the
+//! [connections](crate::connections) of each broker. Kafka and earlier releases skip them, like any unknown tagged field (KIP-482).
 
 use crate::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
 use crate::array::Array;
@@ -15,13 +15,13 @@ pub const BROKER_ENDPOINTS: i8 = 1;
 /// Endpoint type: controllers.
 pub const CONTROLLER_ENDPOINTS: i8 = 2;
 
-request!(DescribeCluster: DescribeClusterRequest => DescribeClusterResponse<'r>);
+request!(DescribeCluster: DescribeClusterRequest<'a> => DescribeClusterResponse<'r>);
 
 message! {
     versions 0-2, flexible 0+;
 
     /// The DescribeCluster request body.
-    pub struct DescribeClusterRequest {
+    pub struct DescribeClusterRequest<'a> {
         /// Whether to return the authorized operations (KIP-430).
         include_cluster_authorized_operations: bool [0+],
         /// [`BROKER_ENDPOINTS`] or [`CONTROLLER_ENDPOINTS`].
@@ -30,6 +30,22 @@ message! {
         include_fenced_brokers: bool [2+],
         /// The greatest age in milliseconds of the load samples to return, or 0 for none.
         load_window_ms: i32 [0+, tag 10_000],
+        /// With a positive limit, the response has connections instead of brokers. This needs Describe on the cluster.
+        connections: ConnectionQuery<'a> [0+, tag 10_001],
+    }
+
+    /// Selects client connections of the responding broker.
+    pub struct ConnectionQuery<'a> {
+        /// The number of connections to return, up to [`crate::connections::LISTED_MAX`].
+        limit: i32 [0+],
+        /// Text that the principal, address, listener, client id, software or a topic contains, ignoring ASCII case.
+        filter: &'a str [0+],
+        /// Whether to select only throttled connections.
+        only_throttled: bool [0+],
+        /// The name of a [`crate::connections::SortKey`].
+        sort_key: &'a str [0+],
+        /// Whether the greatest value comes first.
+        is_descending: bool [0+],
     }
 }
 
@@ -60,6 +76,52 @@ message! {
         shard_loads: Array<'a, ShardLoad> [0+, tag 10_001],
         /// Its wall clock in Unix milliseconds if it returns its load, or else 0.
         clock_ms: i64 [0+, tag 10_002],
+        /// The number of connections that match the query, or -1 if the broker has not run one.
+        connection_count: i32 [0+, tag 10_003, default -1],
+        /// The first of them.
+        connections: Array<'a, ClientConnection<'a>> [0+, tag 10_004],
+    }
+
+    /// An open connection. The client chooses most of the texts.
+    pub struct ClientConnection<'a> {
+        /// The principal, such as `User:alice`.
+        principal: &'a str [0+],
+        /// The client's IP address and port.
+        address: &'a str [0+],
+        /// The name of the listener.
+        listener: &'a str [0+],
+        /// The client id of the latest request.
+        client_id: &'a str [0+],
+        /// The name of the client's library (KIP-511), or empty.
+        software_name: &'a str [0+],
+        /// Its version, or empty.
+        software_version: &'a str [0+],
+        /// Topics that it has produced to or fetched from.
+        topics: Array<'a, &'a str> [0+],
+        /// Whether it has used further topics.
+        has_more_topics: bool [0+],
+        /// Its traffic.
+        activity: ConnectionActivity [0+],
+    }
+
+    /// The traffic of a connection. Rates cover the last 10 to 20 seconds.
+    pub struct ConnectionActivity {
+        /// Milliseconds since it was opened.
+        age_ms: i64 [0+],
+        /// Requests per second.
+        request_rate: f64 [0+],
+        /// Bytes of requests per second.
+        in_rate: i64 [0+],
+        /// Bytes of responses per second.
+        out_rate: i64 [0+],
+        /// Responses with an error code since it was opened.
+        errors: i64 [0+],
+        /// The first error code of the latest of those, or 0. An `ErrorCode` would count as an error of this response.
+        last_error: i16 [0+],
+        /// The milliseconds of delay that quotas have imposed since it was opened.
+        throttled_ms: i64 [0+],
+        /// Whether a quota has delayed it during the last 10 seconds.
+        is_throttled: bool [0+],
     }
 
     /// The load of a broker during a few seconds.

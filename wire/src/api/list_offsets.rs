@@ -10,6 +10,8 @@
 //! - v9: [`LATEST_TIERED_TIMESTAMP`] (KIP-1005).
 //! - v10: a timeout for reads of remote storage (KIP-1075).
 //! - v11: [`EARLIEST_PENDING_UPLOAD_TIMESTAMP`] (KIP-1023).
+//!
+//! The fields with tag 10,000 are Corelog's extension, through which tools read a consumer's lag as a time.
 
 use crate::array::Array;
 use crate::error_code::ErrorCode;
@@ -60,6 +62,8 @@ message! {
         current_leader_epoch: i32 [4+, default -1, ignorable],
         /// The target timestamp in Unix milliseconds, or a `*_TIMESTAMP` sentinel.
         timestamp: i64 [0+],
+        /// With [`LATEST_TIMESTAMP`], a consumer's position for which to return `lag_ms`, or -1.
+        lag_from: i64 [6+, tag 10_000, default -1, ignorable],
     }
 }
 
@@ -94,5 +98,7 @@ message! {
         offset: i64 [1+, default -1],
         /// The leader epoch of the record found, or -1.
         leader_epoch: i32 [4+, default -1],
+        /// The age in milliseconds of the next record from `lag_from` on, 0 if there is none, or -1 if it is unknown.
+        lag_ms: i64 [6+, tag 10_000, default -1, ignorable],
     }
 }

@@ -6,7 +6,8 @@ use alloc::vec::Vec;
 use corelog_wire::ids::TopicId;
 
 use super::{
-    ClusterStats, CommitStats, ElectionCounts, Histogram, LogCounts, PartitionCounts, RequestStats, WindowStats,
+    ClusterStats, CommitStats, ElectionCounts, Histogram, LogCounts, PartitionCounts, QuotaStats, RequestStats,
+    WindowStats,
 };
 use crate::types::Offset;
 
@@ -66,6 +67,10 @@ pub struct MetricsSnapshot {
     pub requests: RequestStats,
     /// Connections and requests.
     pub server: ServerStats,
+    /// Recently used quotas, indexed by [`super::QuotaKind`].
+    pub quotas: [Vec<QuotaStats>; 4],
+    /// The number of those that exceed the cardinality limit.
+    pub quotas_omitted: usize,
     /// Replication gauges and counters.
     pub replication: ReplicationStats,
     /// Tiered storage.
@@ -173,6 +178,8 @@ pub struct ShareProgress {
     pub partition: i32,
     /// The start offset plus the finished records after it. The lag is the rest up to the high watermark.
     pub finished: Offset,
+    /// The age of the first unfinished record in milliseconds, if it is known.
+    pub lag_ms: Option<i64>,
 }
 
 /// The progress of a share group in one partition.
@@ -508,8 +515,21 @@ pub struct GroupSnapshot {
     pub epoch: i32,
     /// Number of members.
     pub members: u64,
-    /// Committed offsets as (topic, partition, offset).
-    pub committed: Vec<(String, i32, Offset)>,
+    /// Committed offsets, sorted by topic.
+    pub committed: Vec<CommittedStats>,
+}
+
+/// The position of a consumer group in one partition.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CommittedStats {
+    /// The topic name.
+    pub topic: String,
+    /// The partition.
+    pub partition: i32,
+    /// The committed offset.
+    pub offset: Offset,
+    /// The age of the next record in milliseconds, if it is known.
+    pub lag_ms: Option<i64>,
 }
 
 /// Log compaction counters, and gauges as of the last check.

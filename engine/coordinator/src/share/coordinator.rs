@@ -171,13 +171,14 @@ impl ShareCoordinator {
         Ok(())
     }
 
-    /// Iterates over the share partitions that have a start offset, each with that offset plus the finished records after it.
-    pub fn progress(&self) -> impl Iterator<Item = (&StateKey, Offset)> {
+    /// Iterates over the share partitions that have a start offset, each with a range that begins there. Its length is the
+    /// number of finished records after that offset.
+    pub fn progress(&self) -> impl Iterator<Item = (&StateKey, core::ops::Range<Offset>)> {
         let loaded = self.partitions.values().filter(|partition| partition.is_loaded);
         loaded.flat_map(|partition| &partition.entries).filter_map(|(key, entry)| {
             let state = &entry.committed.as_ref()?.state;
             let finished = state.start_offset.saturating_add(state.delivery_complete_count().max(0).into());
-            (state.start_offset >= 0).then_some((&**key, Offset(finished)))
+            (state.start_offset >= 0).then_some((&**key, Offset(state.start_offset)..Offset(finished)))
         })
     }
 

@@ -25,9 +25,9 @@ use corelog_partition::rpc::ShardCall;
 use corelog_partition::shard_balance::ShardLoad;
 use corelog_wire::sasl::Mechanism;
 
-use super::client_info::ClientInfo;
 use super::records::fetch::sub_request::SubFetch;
 use super::{Request, RequestError, SubResponse};
+use crate::clients::ClientInfo;
 use crate::epoch_bumps::RefusedProducer;
 use crate::fetch_watches::{Change, PartitionKey};
 use crate::quota::UsageReport;
@@ -91,7 +91,7 @@ pub(crate) struct MovedConnection {
     pub(crate) authenticated_until: Instant,
     /// The SASL mechanism and its maximum session lifetime.
     pub(crate) mechanism: Option<(Mechanism, Option<Micros>)>,
-    pub(crate) client: Option<ClientInfo>,
+    pub(crate) client: Box<ClientInfo>,
     /// The number of moves so far.
     pub(crate) moves: u32,
 }

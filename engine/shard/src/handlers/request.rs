@@ -19,6 +19,7 @@ use super::configs::config_changes::Altered;
 use super::records::produce::ProducePart;
 use super::size_limit::{Contents, SizeLimit};
 use super::write_permit::WritePermit;
+use crate::clients::ClientKey;
 use crate::context::Context;
 use crate::quota::Client;
 
@@ -91,6 +92,8 @@ pub(crate) struct RequestContext<'a> {
     /// Encodes the response to this request.
     pub(crate) to: ReplyTo,
     pub(crate) client_id: Option<&'a str>,
+    /// Set by the server on the origin shard.
+    pub(crate) client_key: Option<ClientKey>,
     pub(crate) body: Decoder<'a>,
     pub(crate) attempt: Attempt,
     /// Whether the request came from another shard, which expects results for local partitions and groups only.
@@ -125,6 +128,7 @@ impl<'a> RequestContext<'a> {
             request,
             to,
             client_id: header.client_id,
+            client_key: None,
             body,
             attempt,
             is_subrequest,

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use corelog_base::config::BrokerConfig;
 use corelog_base::io::{FileRange, Piece, Pieces};
 use corelog_base::metrics::RequestStats;
-use corelog_base::types::ListenerId;
+use corelog_base::types::{Instant, ListenerId};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::encoder::{EncodeError, Segment};
 use corelog_wire::error_code::ErrorCounts;
@@ -12,6 +12,7 @@ use corelog_wire::field::FieldType;
 use corelog_wire::frame::{FrameBuffer, encode_response_in, encode_response_with_gaps};
 use corelog_wire::message::Message;
 
+use crate::clients::ClientInfo;
 use crate::handlers::{HandlerResult, RequestError};
 use crate::quota::Client;
 
@@ -128,10 +129,17 @@ impl Frame {
         Self { pieces, has_records: false, position, api: to.api, errors, throttle_ms }
     }
 
-    /// Adds the error codes and the throttle time to the metrics.
+    /// Adds the error codes and the throttle time to the metrics, and the response to its client's activity.
     #[inline]
-    pub(crate) fn record(&self, requests: &mut RequestStats) {
+    pub(crate) fn record(&self, now: Instant, requests: &mut RequestStats, client: &mut ClientInfo) {
         requests.record_response(self.api, &self.errors, self.throttle_ms);
+
+        let error = self.errors.others.first().map(|(code, _)| *code);
+        let len = |piece: &Piece| match piece {
+            Piece::Memory(bytes) => bytes.len(),
+            Piece::File(range) => range.len,
+        };
+        client.record_response(now, self.pieces.iter().map(len).sum(), error);
     }
 
     pub(crate) fn throttle_ms(&self) -> u32 {

@@ -1,5 +1,6 @@
 //! Per-shard state that handlers keep between requests.
 
+use alloc::boxed::Box;
 use alloc::collections::BTreeMap;
 use alloc::format;
 use alloc::string::String;
@@ -19,16 +20,17 @@ use corelog_coordinator::share::coordinator::ShareCoordinator;
 use corelog_coordinator::share::sessions::ShareSessions;
 use corelog_coordinator::share::{self, SharePartitions};
 use corelog_coordinator::transaction::TransactionCoordinator;
-use corelog_partition::high_watermarks::RemoteHighWatermarks;
+use corelog_partition::lag_round::LagRound;
+use corelog_partition::time_lag::TimeLags;
 use corelog_partition::{LogEvents, PartitionId};
 use corelog_wire::ids::TopicId;
 
-use super::client_info::ClientInfo;
 use super::delayed::{GroupJoined, GroupSynced, GroupWritten, Interrupted, ShareReplied, TransactionChanged, Trigger};
 use super::described::DescribedBytes;
 use super::messages::{MissingTopics, Outbox, ShardMessage, ShardRequest, ShardResponse};
 use super::records::init_producer_id::ProducerIds;
 use super::topics::creator::TopicCreator;
+use crate::clients::ClientInfo;
 use crate::context::Context;
 use crate::fetch_session::FetchSessions;
 use crate::fetch_watches::Subscriptions;
@@ -59,11 +61,11 @@ pub(crate) struct Services {
     pub(crate) share_sessions: ShareSessions,
     pub(crate) schedules: Schedules,
     pub(crate) telemetry: Telemetry,
-    pub(crate) high_watermarks: RemoteHighWatermarks,
+    pub(crate) lag_round: LagRound,
+    pub(crate) time_lags: TimeLags,
     /// `None` if the node takes no samples.
     pub(crate) load: Option<Arc<dyn LoadSource>>,
     pub(crate) entropy: Entropy,
-    pub(crate) clients: BTreeMap<ConnectionId, ClientInfo>,
     pub(crate) outbox: Outbox,
     pub(crate) requests: RequestStats,
     pub(crate) share_requests: ShareRequestCounts,
@@ -117,7 +119,8 @@ impl Services {
         let session_bytes_max = config.memory.shard_part(limits::SESSIONS_MEMORY_DIVISOR, shards);
         Self {
             identity,
-            high_watermarks: RemoteHighWatermarks::default(),
+            lag_round: LagRound::default(),
+            time_lags: TimeLags::default(),
             sessions: FetchSessions::new(config.fetch.sessions_max, session_bytes_max, seed),
             subscriptions: Subscriptions::default(),
             described: DescribedBytes::default(),
@@ -132,7 +135,6 @@ impl Services {
             telemetry: Telemetry::new(seed),
             load: None,
             entropy,
-            clients: BTreeMap::new(),
             outbox: Outbox::default(),
             requests: RequestStats::default(),
             share_requests: ShareRequestCounts::default(),
@@ -150,15 +152,6 @@ impl Services {
         {
             self.examined_partitions += 1;
         }
-    }
-
-    /// Forgets a connection that closes or moves, and returns its client's attributes.
-    pub(crate) fn remove_client(&mut self, id: ConnectionId) -> Option<ClientInfo> {
-        let client = self.clients.remove(&id)?;
-        if let Some(instance) = client.instance {
-            self.telemetry.remove(instance);
-        }
-        Some(client)
     }
 
     /// Passes producer ids from the metadata shard to the transaction coordinators that need them.
@@ -329,6 +322,15 @@ pub(crate) struct Env<'a> {
 }
 
 impl Env<'_> {
+    /// Forgets a connection that closes or moves, and returns its client.
+    pub(crate) fn remove_client(&mut self, id: ConnectionId) -> Option<Box<ClientInfo>> {
+        let client = self.cx.clients.remove(id)?;
+        if let Some(instance) = client.instance {
+            self.services.telemetry.remove(instance);
+        }
+        Some(client)
+    }
+
     /// Sends a sub-request to `owner`.
     pub(crate) fn send_request(&mut self, owner: ShardId, request: ShardRequest) {
         let metadata_offset = match request {

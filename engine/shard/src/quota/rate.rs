@@ -63,6 +63,14 @@ impl Rate {
         (excess + 0.5) as u64
     }
 
+    /// Returns the usage per second.
+    pub(crate) fn per_second(&self, windows: Windows, now_ms: u64) -> f64 {
+        let mut unexpired = self.clone();
+        let span_ms = unexpired.span_ms(windows, now_ms);
+        let sum = unexpired.sum();
+        if sum > 0.0 { sum / (span_ms / 1_000.0) } else { 0.0 }
+    }
+
     /// Returns `true` if there is unexpired usage.
     pub(crate) fn is_used(&mut self, windows: Windows, now_ms: u64) -> bool {
         self.expire(windows, now_ms);

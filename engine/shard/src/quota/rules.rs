@@ -3,35 +3,19 @@
 use alloc::collections::BTreeMap;
 use alloc::string::{String, ToString};
 
+pub(crate) use corelog_base::metrics::QuotaKind as Kind;
 use corelog_metadata::controller::{
     CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE,
 };
 use corelog_metadata::{QuotaEntity, QuotaLimit, QuotaName};
 
-/// Quota type.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    /// Produce request bytes per second.
-    Produce,
-    /// Fetch response bytes per second.
-    Fetch,
-    /// Request handling time, in percent of one core.
-    Request,
-    /// Partitions created or deleted per second.
-    Mutation,
-}
-
-impl Kind {
-    pub(crate) const ALL: [Self; 4] = [Self::Produce, Self::Fetch, Self::Request, Self::Mutation];
-
-    fn from_key(key: &str) -> Option<Self> {
-        Some(match key {
-            PRODUCER_BYTE_RATE => Self::Produce,
-            CONSUMER_BYTE_RATE => Self::Fetch,
-            REQUEST_PERCENTAGE => Self::Request,
-            CONTROLLER_MUTATION_RATE => Self::Mutation,
-            _ => return None,
-        })
+/// Returns the key with which a quota is configured.
+pub(crate) fn config_key(kind: Kind) -> &'static str {
+    match kind {
+        Kind::Produce => PRODUCER_BYTE_RATE,
+        Kind::Fetch => CONSUMER_BYTE_RATE,
+        Kind::Request => REQUEST_PERCENTAGE,
+        Kind::Mutation => CONTROLLER_MUTATION_RATE,
     }
 }
 
@@ -71,13 +55,7 @@ impl Rules {
             return;
         }
 
-        let mut by_kind = [None; 4];
-        for (key, limit) in limits {
-            if let Some(kind) = Kind::from_key(key) {
-                by_kind[kind as usize] = Some(limit.value());
-            }
-        }
-
+        let by_kind = Kind::ALL.map(|kind| limits.get(config_key(kind)).map(|limit| limit.value()));
         let before = if by_kind.iter().any(Option::is_some) {
             self.limits.insert(entity.clone(), by_kind)
         } else {

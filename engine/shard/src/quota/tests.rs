@@ -2,9 +2,12 @@
 
 use alloc::format;
 
+use corelog_base::metrics::QUOTA_STATS_MAX;
 use corelog_base::types::Instant;
 use corelog_metadata::QuotaName;
-use corelog_metadata::controller::{CONSUMER_BYTE_RATE, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE};
+use corelog_metadata::controller::{
+    CONSUMER_BYTE_RATE, CONTROLLER_MUTATION_RATE, PRODUCER_BYTE_RATE, REQUEST_PERCENTAGE,
+};
 
 use super::*;
 
@@ -169,4 +172,54 @@ fn request_time_is_split_among_clients() {
     assert_eq!(quotas.throttle_ms(b, Kind::Request, Instant::ZERO), 0);
     quotas.charge_request_time(Micros(1_000_000), Instant::ZERO);
     assert_eq!(quotas.throttle_ms(b, Kind::Request, Instant::ZERO), 0, "time without requests is not charged");
+}
+
+fn stats(quotas: &Quotas, kind: Kind, seconds: u64) -> Vec<QuotaStats> {
+    let mut metrics = MetricsSnapshot::default();
+    quotas.collect_stats(Instant(seconds * 1_000_000), &mut metrics);
+    metrics.quotas[kind as usize].clone()
+}
+
+/// Charges produced bytes, and returns the log line that this causes.
+fn produce(quotas: &mut Quotas, client_id: &str, bytes: f64, seconds: u64) -> Option<String> {
+    let now = Instant(seconds * 1_000_000);
+    let client = quotas.client(ANONYMOUS, Some(client_id), now.as_millis());
+    quotas.record(client, Kind::Produce, bytes, now);
+    quotas.throttle_ms(client, Kind::Produce, now);
+    quotas.poll_log_line()
+}
+
+#[test]
+fn stats_name_the_scope_of_the_quota_and_last_as_long_as_the_throttle() {
+    for (per_user, user, client_id) in [(true, "ANONYMOUS", ""), (false, "", "a")] {
+        let expected =
+            |rate, throttle_ms| [QuotaStats { user: user.into(), client_id: client_id.into(), rate, throttle_ms }];
+        let mut quotas = quotas(1);
+        limit(&mut quotas, per_user, PRODUCER_BYTE_RATE, 1_000.0);
+        produce(&mut quotas, "a", 5_000.0, 0);
+        assert_eq!(stats(&quotas, Kind::Produce, 0), expected(500.0, 0.0));
+        produce(&mut quotas, "a", 105_000.0, 0);
+        assert_eq!(stats(&quotas, Kind::Produce, 0), expected(11_000.0, 100_000.0));
+        assert_eq!(stats(&quotas, Kind::Produce, 99), expected(0.0, 100_000.0));
+        assert_eq!(stats(&quotas, Kind::Produce, 100), []);
+
+        limit(&mut quotas, per_user, CONTROLLER_MUTATION_RATE, 1.0);
+        let client = quotas.client(ANONYMOUS, Some("a"), 0);
+        quotas.charge_mutations(client, 20, false, Instant::ZERO);
+        assert_eq!(stats(&quotas, Kind::Mutation, 0), expected(2.0, 9_000.0));
+    }
+}
+
+#[test]
+fn log_lines_and_stats_are_bounded() {
+    let mut quotas = quotas(1);
+    limit(&mut quotas, false, PRODUCER_BYTE_RATE, 1_000.0);
+    let line = produce(&mut quotas, "a\n", 12_000.0, 0).unwrap();
+    assert!(line.contains(r#""ANONYMOUS" with client id "a\n" for 2000 ms: producer_byte_rate=1000 "#), "{line}");
+    assert_eq!([59, 60].map(|seconds| produce(&mut quotas, "a\n", 1e6, seconds).is_some()), [false, true]);
+
+    let lines = (0..2 * QUOTA_STATS_MAX).filter_map(|number| produce(&mut quotas, &format!("{number}"), 12_000.0, 120));
+    assert_eq!(lines.count(), throttles::LOG_LINES_MAX);
+    let listed = stats(&quotas, Kind::Produce, 120);
+    assert!(listed.len() == QUOTA_STATS_MAX && listed.iter().any(|it| it.client_id == "a\n"));
 }

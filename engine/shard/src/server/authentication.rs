@@ -439,7 +439,7 @@ impl Transition<'_, '_> {
         let HandlerResult::Respond(frame) = result else {
             panic!("the responses before authentication can be encoded")
         };
-        frame.record(&mut self.env.services.requests);
+        frame.record(self.env.cx.now.monotonic, &mut self.env.services.requests, self.env.cx.clients.of(self.id));
         frame.pieces
     }
 }

@@ -20,6 +20,7 @@ use corelog_base::types::{Instant, Session, ShardId};
 use corelog_wire::api_key::ApiKey;
 
 use super::affinity::Affinity;
+use crate::clients::ClientKey;
 use crate::handlers::{ApiSpec, Routing};
 use crate::quota::Client;
 
@@ -74,6 +75,7 @@ pub(crate) struct Connection {
     pub(super) throttled_until: Instant,
     /// Quota entity of the latest request.
     pub(super) client: Client,
+    pub(super) client_key: ClientKey,
     pub(super) affinity: Affinity,
     /// The shard to move to once no request is left. Input is paused meanwhile.
     pub(super) destination: Option<ShardId>,
@@ -92,7 +94,7 @@ enum Slot {
 }
 
 impl Connection {
-    pub(crate) fn new(session: Session, now: Instant) -> Self {
+    pub(crate) fn new(session: Session, client_key: ClientKey, now: Instant) -> Self {
         Self {
             session,
             authenticated_until: Instant::MAX,
@@ -116,6 +118,7 @@ impl Connection {
             blocked: false,
             throttled_until: Instant::ZERO,
             client: Client::UNTRACKED,
+            client_key,
             affinity: Affinity::default(),
             destination: None,
             credited_below: ShardId(0),
@@ -448,6 +451,7 @@ mod tests {
     fn connection() -> Connection {
         Connection::new(
             Session::anonymous(SocketAddr::from((Ipv4Addr::LOCALHOST, 1)), corelog_base::types::ListenerId(0)),
+            ClientKey::default(),
             Instant::ZERO,
         )
     }

@@ -9,6 +9,7 @@ use alloc::vec::Vec;
 use corelog_base::types::{ConnectionId, IdMap, Instant, Micros, Session};
 
 use super::connection::Connection;
+use crate::clients::ClientInfo;
 use crate::context::Context;
 
 /// Connections ordered by a monotonic deadline.
@@ -23,9 +24,9 @@ pub(super) struct Connections {
 }
 
 impl Connections {
-    pub(super) fn insert(&mut self, cx: &Context<'_>, id: ConnectionId, session: Session) {
+    pub(super) fn insert(&mut self, cx: &mut Context<'_>, id: ConnectionId, session: Session, client: Box<ClientInfo>) {
         let is_on_controller_listener = cx.config.controller_listener() == Some(session.listener);
-        let mut connection = Connection::new(session, cx.now.monotonic);
+        let mut connection = Connection::new(session, cx.clients.insert(id, client), cx.now.monotonic);
         if is_on_controller_listener {
             connection.set_on_controller_listener();
         }
@@ -67,8 +68,7 @@ impl Connections {
     /// Stops dispatching the connection's requests for at least `throttle_ms` (KIP-219).
     pub(super) fn throttle(&mut self, id: ConnectionId, now: Instant, throttle_ms: u32) {
         let until = now.saturating_add(Micros::from_millis(u64::from(throttle_ms)));
-        if throttle_ms > 0
-            && let Some(connection) = self.by_id.get_mut(&id)
+        if let Some(connection) = self.by_id.get_mut(&id)
             && until > connection.throttled_until
         {
             self.throttled.remove(&(connection.throttled_until, id));

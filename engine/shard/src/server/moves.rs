@@ -61,7 +61,7 @@ impl Moves {
             session: connection.session().clone(),
             authenticated_until: connection.authenticated_until,
             mechanism: authenticator.mechanism(id),
-            client: env.services.remove_client(id),
+            client: env.remove_client(id).expect("an open connection has a client"),
             moves: connection.affinity.moves + 1,
         };
         connection.start_closing();

@@ -4,6 +4,7 @@
 //! waiting requests. Connections belong to shard 0 unless numbered with [`on_shard`].
 
 pub(crate) mod pressure;
+pub(crate) mod time_lag;
 
 use alloc::collections::{BTreeMap, BTreeSet, VecDeque};
 use alloc::string::{String, ToString};

@@ -18,6 +18,7 @@ use crate::server::testing::pressure::small_tail_cache;
 use crate::shard::Event;
 
 mod authorization;
+mod clients;
 mod cluster_admin;
 mod listeners;
 mod memory;

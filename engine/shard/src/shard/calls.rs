@@ -20,13 +20,14 @@ use crate::server::KafkaServer;
 /// Advances all calls. Markers that find no log capacity wait, ahead of blocked producers.
 #[inline]
 pub(super) fn poll(server: &mut KafkaServer, env: &mut Env<'_>) {
-    if !env.cx.calls.is_idle() || env.cx.transaction_writes.has_markers() || env.services.high_watermarks.is_pending() {
+    let measures_lag = !env.services.lag_round.is_complete() || env.services.time_lags.next_deadline().is_some();
+    if !env.cx.calls.is_idle() || env.cx.transaction_writes.has_markers() || measures_lag {
         poll_busy(server, env);
     }
 }
 
 fn poll_busy(server: &mut KafkaServer, env: &mut Env<'_>) {
-    env.services.high_watermarks.poll(env.cx.now.monotonic, env.cx.calls);
+    env.services.lag_round.poll(env.cx.now.monotonic, env.cx.calls);
     send(env);
 
     // Calls run in order, so those after a waiting marker wait too.
@@ -39,6 +40,9 @@ fn poll_busy(server: &mut KafkaServer, env: &mut Env<'_>) {
         }
     }
     env.cx.transaction_writes.poll_markers(&env.cx.partitions, env.cx.calls);
+    if env.services.time_lags.next_deadline().is_some_and(|at| at <= env.cx.now.monotonic) {
+        env.services.time_lags.poll(env.cx.now, &mut env.cx.partitions, env.cx.calls, env.cx.actions);
+    }
 
     while let Some((owner, id, code)) = env.cx.calls.poll_result() {
         deliver_result(server, env, owner, id, code);
@@ -66,8 +70,8 @@ fn deliver_result(server: &mut KafkaServer, env: &mut Env<'_>, owner: CallOwner,
             env.services.coordinator.handle_share_state_result(&mut env.cx.for_coordinator(), id, code)
         }
         CallOwner::Schedules => env.services.schedules.handle_call_result(&mut env.cx.for_coordinator(), id, code),
-        CallOwner::Metrics => env.services.high_watermarks.handle_call_result(id, output),
-        CallOwner::ShareRequest(request, entry) => {
+        CallOwner::Metrics => env.services.lag_round.handle_call_result(id, output),
+        CallOwner::RequestOutput(request, entry) => {
             server.trigger(env, request, Trigger::CallReturned(CallReturned(entry, code, output)));
         }
         CallOwner::Repair(log, broker) => {
@@ -146,6 +150,7 @@ fn run(env: &mut Env<'_>, ticket: CallTicket, envelope: Envelope) -> Result<(), 
             let bounds = CallOutput::LogBounds { start: offsets.log_start.0, high_watermark: offsets.high_watermark.0 };
             cx.calls.respond_with(ticket, bounds);
         }
+        Call::TimeLag(offset) => services.time_lags.handle_call(cx.now, &cx.partitions, cx.calls, ticket, log, offset),
         Call::WriteMarker { marker } => write_marker(env, log, marker, ticket)?,
         Call::AppendDeadLetters { batch } => append_dead_letters(cx, log, &batch, ticket)?,
         Call::DeliverScheduled { batch } => deliver_scheduled(cx, log, &batch, ticket)?,

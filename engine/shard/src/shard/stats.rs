@@ -2,21 +2,23 @@
 //!
 //! Partitions are collected in chunks to keep event loop iterations short. They may be created or deleted between chunks.
 
-use alloc::collections::BTreeSet;
+use alloc::collections::{BTreeSet, VecDeque};
 use alloc::string::String;
 use alloc::sync::Arc;
 
 use corelog_base::metrics::{
-    GROUP_LABEL_BYTES_MAX, GroupSnapshot, MetricsSnapshot, NodeStats, PartitionCounts, PartitionStats, ServerStats,
-    ShareProgress, TopicStats,
+    CommittedStats, GROUP_LABEL_BYTES_MAX, GroupSnapshot, MetricsSnapshot, NodeStats, PartitionCounts, PartitionStats,
+    ServerStats, ShareProgress, TopicStats,
 };
 use corelog_base::metrics::{LoadSource, ReplicationStats};
-use corelog_base::types::Now;
+use corelog_base::types::{Now, Offset};
 use corelog_metadata::ids::{PartitionIndex, TopicId};
+use corelog_partition::lag_round::LagKey;
+use corelog_partition::rpc::Call;
 use corelog_partition::{ReplicaHandle, high_watermark, last_stable_offset};
 use corelog_storage::log::partition_log::PartitionLog;
 
-use super::Shard;
+use super::{CommittedOffset, GroupStats, Shard};
 
 const PARTITIONS_PER_CALL: usize = 1_024;
 const SHARE_PARTITIONS_MAX: usize = 5_000;
@@ -29,39 +31,58 @@ impl Shard {
         self.services.load = Some(source);
     }
 
-    /// Starts to fetch the values that the next snapshot needs from other nodes. [`Self::poll`] does the work.
-    pub fn prepare_metrics(&mut self, now: Now) {
-        self.scraped_at_ms = now.wall_ms;
-        if self.metadata.image().brokers().len() == 1 || self.shutdown.has_begun() {
+    /// Sets the time of the next snapshot. If that `includes_lag`, starts to ask the leaders of partitions for it;
+    /// [`Self::poll`] does the work.
+    pub fn prepare_metrics(&mut self, now: Now, includes_lag: bool) {
+        self.scraped_at = now;
+        if !includes_lag || self.shutdown.has_begun() || !self.services.lag_round.is_complete() {
             return;
         }
 
-        // The lag of a group needs the high watermark, which only an in-sync replica knows.
         let image = self.metadata.image();
+        let mut calls = VecDeque::new();
         let mut remote = BTreeSet::new();
+        let mut add = |group: &Arc<str>, topic: TopicId, partition, offset| {
+            let Some(state) = image.partition(topic, PartitionIndex(partition)) else { return };
+
+            // Only an in-sync replica knows the high watermark. These calls go first, because they need no reads.
+            if !state.isr.contains(&self.node) && remote.insert((topic, partition)) {
+                calls.push_front((LagKey { group: None, topic, partition }, Call::LogBounds));
+            }
+            calls.push_back((LagKey { group: Some(Arc::clone(group)), topic, partition }, Call::TimeLag(offset)));
+        };
+
+        for group in self.groups() {
+            let id = group.group().into();
+            for (committed, topic) in self.offsets_with_topic_ids(group) {
+                if let Some(topic) = topic {
+                    add(&id, topic, committed.partition, committed.offset);
+                }
+            }
+        }
+        for (key, progress) in self.services.share_coordinator.progress() {
+            add(&key.group.as_str().into(), TopicId(key.topic_id), key.partition, progress.start);
+        }
+        self.services.lag_round.start(now.monotonic, calls);
+    }
+
+    /// Iterates over a group's offsets, each with the id of its topic if that exists.
+    fn offsets_with_topic_ids<'a>(
+        &'a self,
+        group: GroupStats<'a>,
+    ) -> impl Iterator<Item = (CommittedOffset<'a>, Option<TopicId>)> {
+        let image = self.metadata.image();
         let mut topic = image.topics().next();
-        for committed in self.groups().flat_map(|group| group.offsets()) {
+        group.offsets().map(move |committed| {
             // Consecutive offsets mostly belong to the same topic.
             topic = topic.filter(|it| it.name() == committed.topic).or_else(|| image.topic_by_name(committed.topic));
-            if let Some(topic) = topic
-                && topic.partition(PartitionIndex(committed.partition)).is_some_and(|it| !it.isr.contains(&self.node))
-            {
-                remote.insert((topic.id(), committed.partition));
-            }
-        }
-        for (key, _) in self.services.share_coordinator.progress() {
-            let state =
-                image.topic_by_id(TopicId(key.topic_id)).and_then(|it| it.partition(PartitionIndex(key.partition)));
-            if state.is_some_and(|it| !it.isr.contains(&self.node)) {
-                remote.insert((TopicId(key.topic_id), key.partition));
-            }
-        }
-        self.services.high_watermarks.request(now.monotonic, remote);
+            (committed, topic.map(|it| it.id()))
+        })
     }
 
     /// Returns whether [`Self::prepare_metrics`] is still in progress. That lasts at most 300 ms.
     pub fn is_preparing_metrics(&self) -> bool {
-        self.services.high_watermarks.is_pending()
+        self.services.lag_round.is_awaited()
     }
 
     /// Takes a snapshot without topic and partition metrics; [`Self::collect_partition_stats`] adds those.
@@ -85,6 +106,7 @@ impl Shard {
             cleaner: self.logs().cleaner_stats(),
             ..MetricsSnapshot::default()
         };
+        self.quotas.collect_stats(self.scraped_at.monotonic, &mut metrics);
         self.collect_group_stats(&mut metrics);
         self.collect_share_stats(&mut metrics);
         self.collect_schedule_stats(&mut metrics);
@@ -108,21 +130,22 @@ impl Shard {
         let listed = shares.filter(|share| share.group.len() <= GROUP_LABEL_BYTES_MAX);
         metrics.share_partitions = listed.take(SHARE_PARTITIONS_MAX).collect();
 
-        for (key, finished) in self.services.share_coordinator.progress() {
+        for (key, progress) in self.services.share_coordinator.progress() {
             let Some(topic) = self.metadata.image().topic_by_id(TopicId(key.topic_id)) else { continue };
             let group = key.group.clone();
             metrics.share_progress.push(ShareProgress {
                 group,
                 topic: topic.name().into(),
                 partition: key.partition,
-                finished,
+                finished: progress.end,
+                lag_ms: self.services.lag_round.time_lag_ms(&key.group.as_str().into(), topic.id(), key.partition),
             });
         }
     }
 
     fn collect_schedule_stats(&self, metrics: &mut MetricsSnapshot) {
         let replica = |id| self.logs.exists(id).then(|| ReplicaHandle::new(self.logs.partition(id), &self.replicas));
-        metrics.schedules = self.services.schedules.stats(self.scraped_at_ms, replica);
+        metrics.schedules = self.services.schedules.stats(self.scraped_at.wall_ms, replica);
     }
 
     fn collect_node_stats(&self, metrics: &mut MetricsSnapshot) {
@@ -154,18 +177,28 @@ impl Shard {
     /// The number of groups is not limited, since any may be the one that falls behind.
     fn collect_group_stats(&self, metrics: &mut MetricsSnapshot) {
         metrics.group_count = self.groups().count() as u64;
-        metrics.groups.extend(self.groups().map(|stats| GroupSnapshot {
-            group: stats.group().into(),
-            group_type: stats.group_type(),
-            state: stats.state(),
-            epoch: stats.epoch(),
-            members: stats.members() as u64,
-            committed: stats.offsets().map(|it| (String::from(it.topic), it.partition, it.offset)).collect(),
-        }));
+        let round = &self.services.lag_round;
+        for stats in self.groups() {
+            let id = stats.group().into();
+            let committed = self.offsets_with_topic_ids(stats).map(|(it, topic)| CommittedStats {
+                topic: it.topic.into(),
+                partition: it.partition,
+                offset: it.offset,
+                lag_ms: topic.and_then(|topic| round.time_lag_ms(&id, topic, it.partition)),
+            });
+            metrics.groups.push(GroupSnapshot {
+                group: stats.group().into(),
+                group_type: stats.group_type(),
+                state: stats.state(),
+                epoch: stats.epoch(),
+                members: stats.members() as u64,
+                committed: committed.collect(),
+            });
+        }
 
-        for (&(topic, index), &offset) in &self.services.high_watermarks.results {
-            if let Some(topic) = self.metadata.image().topic_by_id(topic) {
-                metrics.other_high_watermarks.push((topic.name().into(), index, offset));
+        for (key, offset) in round.high_watermarks() {
+            if let Some(topic) = self.metadata.image().topic_by_id(key.topic) {
+                metrics.other_high_watermarks.push((topic.name().into(), key.partition, Offset(*offset)));
             }
         }
     }
@@ -218,7 +251,7 @@ impl Shard {
 
         let late_ms = i64::from(self.config.transactions.timeout_ms_max) + LATE_TRANSACTION_MARGIN_MS;
         let written_ms = log.producers().oldest_transaction_timestamp_ms();
-        let is_late = written_ms.is_some_and(|at| at > 0 && at < self.scraped_at_ms - late_ms);
+        let is_late = written_ms.is_some_and(|at| at > 0 && at < self.scraped_at.wall_ms - late_ms);
         metrics.replication.late_transactions += u64::from(is_leader && is_late);
         metrics.replication.reassigning += u64::from(is_leader && state.is_reassigning());
 

@@ -44,6 +44,7 @@ mod migration;
 mod offset_removal;
 mod replication;
 mod streams_groups;
+mod time_lag;
 
 use fixtures::*;
 

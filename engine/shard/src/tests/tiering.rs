@@ -163,7 +163,7 @@ impl Fixture {
     }
 
     fn offset(&mut self, partition_index: i32, timestamp: i64) -> i64 {
-        let partitions = [ListOffsetsPartition { partition_index, timestamp, current_leader_epoch: -1 }];
+        let partitions = [ListOffsetsPartition { partition_index, timestamp, ..Default::default() }];
         let topics = [ListOffsetsTopic { name: "t", partitions: (&partitions).into() }];
         let id = self.host.open(1);
         self.host.send(id, 9, &ListOffsetsRequest { replica_id: -1, topics: (&topics).into(), ..Default::default() });

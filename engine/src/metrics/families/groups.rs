@@ -4,7 +4,7 @@
 
 use std::fmt::Error;
 
-use corelog_base::metrics::{GROUP_LABEL_BYTES_MAX, GroupSnapshot};
+use corelog_base::metrics::{CommittedStats, GROUP_LABEL_BYTES_MAX, GroupSnapshot};
 
 use super::Families;
 use crate::metrics::aggregator::Page;
@@ -40,7 +40,32 @@ pub(super) fn encode(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
     let ends = page.high_watermarks();
     // Clients can commit arbitrary offsets.
     let lag = |topic: &str, index, offset| Some(ends.get(&(topic, index))?.saturating_sub(offset).max(0));
-    encode_offsets(out, "kafka_consumergroup_lag", "High watermark minus committed offset", &listed, lag)
+    encode_offsets(out, "kafka_consumergroup_lag", "High watermark minus committed offset", &listed, lag)?;
+    encode_time_lags(out, &listed)
+}
+
+/// Encodes the lag in seconds where it is known, and its maximum per topic.
+fn encode_time_lags(out: &mut Families<'_>, groups: &[(&GroupSnapshot, bool)]) -> Result<(), Error> {
+    let mut family = out.gauge("corelog_group_lag_seconds", "Age of the next record from the committed offset on.")?;
+    for (group, _) in groups.iter().filter(|(_, is_detailed)| *is_detailed) {
+        for committed in &group.committed {
+            let Some(lag_ms) = committed.lag_ms else { continue };
+            let index = committed.partition.to_string();
+            let labels = [("consumergroup", &*group.group), ("topic", &committed.topic), ("partition", &index)];
+            family.sample_f64(&labels, lag_ms as f64 / 1e3)?;
+        }
+    }
+
+    let mut family =
+        out.gauge("corelog_group_lag_max_seconds", "Greatest lag in seconds among a topic's partitions.")?;
+    for (group, _) in groups {
+        for of_topic in group.committed.chunk_by(|a, b| a.topic == b.topic) {
+            let Some(lag_ms) = of_topic.iter().filter_map(|it| it.lag_ms).max() else { continue };
+            family
+                .sample_f64(&[("consumergroup", &group.group), ("topic", &of_topic[0].topic)], lag_ms as f64 / 1e3)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns each group with whether all its offsets fit within [`COMMITTED_MAX`]. Those with members come first.
@@ -70,10 +95,10 @@ fn encode_offsets(
     let mut sums = Vec::new();
     let mut family = out.gauge(name, &format!("{help}."))?;
     for (group, is_detailed) in groups {
-        for of_topic in group.committed.chunk_by(|a, b| a.0 == b.0) {
-            let topic = &*of_topic[0].0;
+        for of_topic in group.committed.chunk_by(|a, b| a.topic == b.topic) {
+            let topic = &*of_topic[0].topic;
             let mut sum = None::<i64>;
-            for (_, index, offset) in of_topic {
+            for CommittedStats { partition: index, offset, .. } in of_topic {
                 let Some(value) = value(topic, *index, offset.0) else { continue };
                 sum = Some(sum.unwrap_or(0).saturating_add(value));
                 if *is_detailed {

@@ -62,10 +62,22 @@ fn encode_total_lag(page: &Page, out: &mut Families<'_>) -> Result<(), Error> {
 
     let ends = page.high_watermarks();
     let mut sums = BTreeMap::<_, i64>::new();
+    let mut time_lags = BTreeMap::<_, i64>::new();
     for it in progress {
+        if let Some(lag_ms) = it.lag_ms {
+            let max = time_lags.entry((&*it.group, &*it.topic)).or_default();
+            *max = lag_ms.max(*max);
+        }
+
         let Some(end) = ends.get(&(&*it.topic, it.partition)) else { continue };
         let sum = sums.entry((&*it.group, &*it.topic)).or_default();
         *sum = sum.saturating_add(end.saturating_sub(it.finished.0).max(0));
+    }
+
+    let help = "Age of the oldest unfinished record of a share group in the partitions that this node coordinates.";
+    let mut family = out.gauge("corelog_share_lag_max_seconds", help)?;
+    for ((group, topic), lag_ms) in time_lags {
+        family.sample_f64(&[("group", group), ("topic", topic)], lag_ms as f64 / 1e3)?;
     }
 
     let mut family =

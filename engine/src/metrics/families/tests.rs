@@ -1,8 +1,8 @@
 use std::collections::BTreeSet;
 
 use corelog_base::metrics::{
-    ControlStats, GroupSnapshot, NodeStats, PartitionCounts, PartitionStats, ReplicationStats, ShareProgress,
-    ShareRequestCounts, TopicStats, WindowStats,
+    CommittedStats, ControlStats, GroupSnapshot, NodeStats, PartitionCounts, PartitionStats, QUOTA_STATS_MAX,
+    QuotaKind, QuotaStats, ReplicationStats, ShareProgress, ShareRequestCounts, TopicStats, WindowStats,
 };
 use corelog_base::types::Offset;
 use corelog_wire::ids::TopicId;
@@ -37,6 +37,10 @@ fn partition(topic: usize, index: i32, high_watermark: i64) -> PartitionStats {
     }
 }
 
+fn committed(topic: &str, partition: i32, offset: i64, lag_ms: Option<i64>) -> CommittedStats {
+    CommittedStats { topic: topic.to_owned(), partition, offset: Offset(offset), lag_ms }
+}
+
 /// Two shards with partitions of one topic. Shard 0 also has a group and counts from a deleted topic.
 fn snapshots() -> [ReactorSnapshot; 2] {
     let mut snapshots = [ReactorSnapshot::default(), ReactorSnapshot::default()];
@@ -52,7 +56,7 @@ fn snapshots() -> [ReactorSnapshot; 2] {
     snapshots[1].shard.partitions = vec![partition(0, 1, 7)];
     snapshots[1].shard.partition_count = 1;
     let committed =
-        vec![("a\"b".to_owned(), 1, Offset(3)), ("a\"b".to_owned(), 0, Offset(9)), ("gone".to_owned(), 0, Offset(1))];
+        vec![committed("a\"b", 1, 3, Some(2_500)), committed("a\"b", 0, 9, Some(0)), committed("gone", 0, 1, None)];
     snapshots[0].shard.groups.push(GroupSnapshot {
         group: "g".to_owned(),
         group_type: "consumer",
@@ -99,6 +103,8 @@ fn broker_metrics_are_summed_over_shards() {
         "kafka_consumergroup_members{consumergroup=\"g\"} 2",
         "kafka_consumergroup_lag{consumergroup=\"g\",topic=\"a\\\"b\",partition=\"1\"} 4",
         "kafka_consumergroup_lag{consumergroup=\"g\",topic=\"a\\\"b\",partition=\"0\"} 0",
+        "corelog_group_lag_seconds{consumergroup=\"g\",topic=\"a\\\"b\",partition=\"0\"} 0.0",
+        "corelog_group_lag_max_seconds{consumergroup=\"g\",topic=\"a\\\"b\"} 2.5",
         "corelog_partitions_omitted 1",
         "corelog_groups_omitted 2",
         "corelog_group_state{consumergroup=\"g\",state=\"Stable\"} 1",
@@ -109,6 +115,7 @@ fn broker_metrics_are_summed_over_shards() {
         assert!(page.lines().any(|have| have == line), "{line} is not in\n{page}");
     }
     assert!(!page.contains("kafka_consumergroup_lag{consumergroup=\"g\",topic=\"gone\""), "unknown partition");
+    assert!(!page.contains("seconds{consumergroup=\"g\",topic=\"gone\""), "an unknown lag is not zero");
     assert!(page.ends_with("# EOF\n"));
 }
 
@@ -215,7 +222,13 @@ fn lag_needs_neither_a_short_group_id_nor_a_loaded_share_partition() {
         first.shard.other_high_watermarks.push(("jobs".to_owned(), partition, Offset(10)));
         let group = "workers".to_owned();
         let topic = "jobs".to_owned();
-        first.shard.share_progress.push(ShareProgress { group, topic, partition, finished: Offset(finished) });
+        first.shard.share_progress.push(ShareProgress {
+            group,
+            topic,
+            partition,
+            finished: Offset(finished),
+            lag_ms: Some(1_500 / finished),
+        });
     }
 
     let mut aggregator = Aggregator::new(2);
@@ -225,6 +238,29 @@ fn lag_needs_neither_a_short_group_id_nor_a_loaded_share_partition() {
     assert!(page.contains(&format!("kafka_consumergroup_lag_sum{{consumergroup=\"{long}\"")));
     assert!(!page.contains(&format!("kafka_consumergroup_lag{{consumergroup=\"{long}\"")));
     assert!(page.contains("corelog_share_lag_sum{group=\"workers\",topic=\"jobs\"} 13\n"));
+    assert!(page.contains("corelog_share_lag_max_seconds{group=\"workers\",topic=\"jobs\"} 0.5\n"));
+}
+
+#[test]
+fn quota_series_are_merged_escaped_and_bounded() {
+    let mut aggregator = Aggregator::new(2);
+    for (shard, mut snapshot) in snapshots().into_iter().enumerate() {
+        let stats = |client_id, rate, throttle_ms| QuotaStats { user: "u".to_owned(), client_id, rate, throttle_ms };
+        let quotas = &mut snapshot.shard.quotas[QuotaKind::Fetch as usize];
+        quotas.extend((1..QUOTA_STATS_MAX).map(|number| stats(format!("{shard}-{number}"), 100.0, 0.0)));
+        quotas.push(stats("a\"\n\\".to_owned(), 7.0, 30.0 * shard as f64));
+        aggregator.record(shard, snapshot);
+    }
+
+    let page = page(&mut aggregator);
+    assert_eq!(page.matches("kafka_server_fetch_byte_rate{").count(), QUOTA_STATS_MAX);
+    for line in [
+        r#"kafka_server_fetch_byte_rate{user="u",client_id="a\"\\u000a\\"} 7.0"#,
+        r#"kafka_server_fetch_throttle_time{user="u",client_id="a\"\\u000a\\"} 30.0"#,
+        "corelog_quotas_omitted 499",
+    ] {
+        assert!(page.lines().any(|have| have == line), "{line}");
+    }
 }
 
 #[test]
@@ -232,7 +268,7 @@ fn lag_saturates_for_extreme_offsets() {
     for (offset, lag) in [(i64::MIN, i64::MAX), (-1, 8), (i64::MAX, 0)] {
         let mut aggregator = Aggregator::new(2);
         let [mut first, second] = snapshots();
-        first.shard.groups[0].committed = vec![("a\"b".to_owned(), 1, Offset(offset))];
+        first.shard.groups[0].committed = vec![committed("a\"b", 1, offset, None)];
         aggregator.record(0, first);
         aggregator.record(1, second);
         let line = format!("kafka_consumergroup_lag{{consumergroup=\"g\",topic=\"a\\\"b\",partition=\"1\"}} {lag}");

@@ -35,6 +35,11 @@ pub(crate) fn duration(ms: i64) -> String {
     if parts.is_empty() { "0s".to_owned() } else { parts.join(" ") }
 }
 
+/// Like [`duration`], for a measured time. From a second on, it omits the milliseconds.
+pub(crate) fn age(ms: i64) -> String {
+    duration(if ms < 1_000 { ms } else { ms - ms % 1_000 })
+}
+
 /// Joins the first three names, and counts the rest.
 pub(crate) fn first_names(mut names: impl Iterator<Item = impl Display>) -> String {
     let listed = names.by_ref().take(3).map(|name| name.to_string()).collect::<Vec<_>>().join(", ");

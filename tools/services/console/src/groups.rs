@@ -8,6 +8,7 @@ use askama::Template;
 use corelog_client::admin::{self, Resource};
 use corelog_client::groups::{self, GroupDescription, ListedGroup, MemberDescription, TopicRef};
 use corelog_client::share;
+use corelog_client::time_lag::{self, Positions, TimeLags};
 use corelog_wire::api::describe_configs::GROUP_RESOURCE;
 use corelog_wire::api::list_offsets::LATEST_TIMESTAMP;
 use corelog_wire::error_code::ErrorCode;
@@ -27,6 +28,8 @@ struct Position {
     offset: Option<i64>,
     end: Option<i64>,
     lag: Option<i64>,
+    /// The age of the next record.
+    lag_ms: Option<i64>,
 }
 
 struct Group {
@@ -60,6 +63,32 @@ impl Group {
         let total = lags.clone().flatten().reduce(i64::saturating_add);
         let prefix = if lags.any(|lag| lag.is_none()) { "≥ " } else { "" };
         Cell::formatted(total, |total| format!("{prefix}{}", format::count(total)))
+    }
+
+    /// Returns the greatest time lag, marked likewise.
+    fn time_lag(&self) -> Cell {
+        let mut lags = self.partitions().filter(|(.., it)| it.offset.is_some()).map(|(.., it)| it.lag_ms);
+        let greatest = lags.clone().flatten().max();
+        let prefix = if lags.any(|lag| lag.is_none()) { "≥ " } else { "" };
+        Cell::formatted(greatest, |ms| format!("{prefix}{}", format::age(ms)))
+    }
+
+    /// Asks the leaders for the time lag in the partitions that have a lag in offsets.
+    fn load_time_lags(&mut self, session: &mut Session, leaders: &BTreeMap<(&str, i32), i32>) {
+        let mut lagging = Positions::default();
+        for (topic, index, position) in self.partitions().filter(|(.., it)| it.lag > Some(0)).take(POSITIONS_MAX) {
+            if let Some((leader, offset)) = leaders.get(&(topic, index)).zip(position.offset) {
+                lagging.add(*leader, topic, index, offset);
+            }
+        }
+
+        let mut lags = TimeLags::new();
+        session.call_all(lagging.into_calls(), |response| time_lag::decode_into(response, &mut lags));
+        for (topic, positions) in self.positions.iter_mut().flatten() {
+            for (index, position) in positions {
+                position.lag_ms = if position.lag == Some(0) { Some(0) } else { lookup(&lags, topic, *index) };
+            }
+        }
     }
 
     fn topics(&self) -> String {
@@ -123,7 +152,7 @@ impl Group {
         let id = self.listed.id.as_str().into();
         let mut positions = ByPartition::new();
         let mut add = |topic, partition, offset: i64, lag: i64| {
-            let position = Position { offset: Some(offset), end: None, lag: (lag >= 0).then_some(lag) };
+            let position = Position { offset: Some(offset), lag: (lag >= 0).then_some(lag), ..Position::default() };
             positions.entry(topic).or_default().extend((offset >= 0).then_some((partition, position)));
         };
         let error = if self.kind() == "share" {
@@ -166,7 +195,7 @@ fn list_groups(session: &mut Session, is_wanted: impl Fn(&ListedGroup) -> bool) 
     found
 }
 
-/// Adds the high watermarks, and the lag that follows from them.
+/// Adds the high watermarks, the lag that follows from them, and the time lag.
 fn load_lag(session: &mut Session, groups: &mut [Group]) {
     let wanted: BTreeSet<_> =
         groups.iter().flat_map(Group::partitions).map(|(topic, index, _)| (topic, index)).collect();
@@ -175,6 +204,7 @@ fn load_lag(session: &mut Session, groups: &mut [Group]) {
     let partitions =
         topics.iter().flat_map(|topic| topic.partitions.iter().map(|it| (&*topic.name, it.index, it.leader)));
     let partitions = partitions.filter(|(topic, index, _)| wanted.contains(&(*topic, *index)));
+    let leaders = partitions.clone().filter_map(|(topic, index, leader)| Some(((topic, index), leader?))).collect();
     let ends = session.offsets(partitions, LATEST_TIMESTAMP);
     for group in groups {
         let is_share = group.kind() == "share";
@@ -187,6 +217,7 @@ fn load_lag(session: &mut Session, groups: &mut [Group]) {
                 }
             }
         }
+        group.load_time_lags(session, &leaders);
     }
 }
 
@@ -226,7 +257,7 @@ pub(crate) fn list(session: &mut Session, query: &Query) -> PageResult {
         }
         None => (table.name("Topics", |it| Cell::text(it.topics())), Heading::new("Groups")),
     };
-    let table = table.number("Lag", Group::lag).render(&groups)?;
+    let table = table.number("Lag", Group::lag).number("Time lag", Group::time_lag).render(&groups)?;
     let choice =
         Some(Choice { parameter: "type", all: "All types", options: &["classic", "consumer", "share", "streams"] });
     let remark =
@@ -250,21 +281,22 @@ fn partition_table(query: &Query, group: &Group, members: &[MemberDescription]) 
         .text("Partition", |(_, index, _)| Cell::id(*index))
         .name("Assigned to", |(topic, index, _)| match owners.get(&(*topic, *index)) {
             None => Cell::text(format::NONE),
-            Some((member, 1)) => Cell::text(format!("{:.200} ({})", member.client_id, member.host)),
+            Some((member, 1)) => Cell::client_text(&format!("{:.200} ({})", member.client_id, member.host)),
             Some((_, count)) => Cell::text(format!("{count} members")),
         })
         .number(offset_label, |(.., it)| Cell::optional(it.offset))
         .number("End offset", |(.., it)| Cell::optional(it.end))
         .number("Lag", |(.., it)| Cell::optional(it.lag))
+        .number("Time lag", |(.., it)| Cell::formatted(it.lag_ms, format::age))
         .render(&rows)
 }
 
 fn member_table(query: &Query, members: &[MemberDescription]) -> PageResult {
     Table::new("members", query, "No members.")
         .secondary()
-        .name("Member id", |it: &MemberDescription| Cell::text(&it.id))
-        .name("Instance id", |it| Cell::text(it.instance_id.as_deref().unwrap_or(format::NONE)))
-        .name("Client id", |it| Cell::text(&it.client_id))
+        .name("Member id", |it: &MemberDescription| Cell::client_text(&it.id))
+        .name("Instance id", |it| Cell::client_text(it.instance_id.as_deref().unwrap_or_default()))
+        .name("Client id", |it| Cell::client_text(&it.client_id))
         .text("Host", |it| Cell::text(&it.host))
         .number("Partitions", |it| Cell::optional(it.assigned.as_ref().map(|all| all.len() as i64)))
         .render(members)

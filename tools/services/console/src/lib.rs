@@ -8,6 +8,7 @@
 //! - The rows, bytes and time of a page are bounded. A broker that does not respond causes a warning, not an error.
 
 mod charts;
+mod clients;
 mod configs;
 mod format;
 mod groups;
@@ -36,7 +37,7 @@ use records::ScanLimiter;
 use session::{PAGE_TIMEOUT, Session};
 
 /// The paths of the pages. All are in one directory and link to each other relatively, so a proxy may add a prefix.
-pub const PAGES: [&str; 17] = [
+pub const PAGES: [&str; 18] = [
     "/",
     "/node",
     "/configs",
@@ -47,6 +48,7 @@ pub const PAGES: [&str; 17] = [
     "/tail",
     "/groups",
     "/group",
+    "/clients",
     "/subjects",
     "/subject",
     "/transactions",
@@ -105,6 +107,7 @@ impl WebConsole for Console {
                 "/tail" => records::tail::show(&mut session, &query, schemas, &self.scans),
                 "/groups" => groups::list(&mut session, &query),
                 "/group" => groups::describe(&mut session, &query),
+                "/clients" => clients::list(&mut session, &query),
                 "/subjects" => schemas::list(&mut session, &query, schemas),
                 "/subject" => schemas::describe(&mut session, &query, schemas),
                 "/transactions" => transactions::list(&mut session, &query),

@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use askama::Template;
 use askama::filters::HtmlSafe;
+use corelog_wire::printable::printable;
 
 use crate::format;
 use crate::page::{Badge, Markup, PageError, PageResult, Query, ROWS};
@@ -62,6 +63,11 @@ impl Cell {
     /// A state. The worst comes first in ascending order.
     pub(crate) fn badge(badge: Badge) -> Self {
         Self { number: Some(badge.rank()), ..Self::text(&badge.label) }.shown_as(&badge)
+    }
+
+    /// Text that a client has chosen, and that may be empty.
+    pub(crate) fn client_text(text: &str) -> Self {
+        Self::text(printable(if text.is_empty() { format::NONE } else { text }))
     }
 
     pub(crate) fn topic(name: &str) -> Self {
@@ -134,12 +140,15 @@ pub(crate) struct Table<'a, T> {
     prefix: String,
     rows_per_page: usize,
     columns: Vec<Column<'a, T>>,
+    /// Set if the rows are already sorted. Tells by its name in URLs whether a column can be chosen.
+    is_source_key: Option<fn(&str) -> bool>,
 }
 
 struct Header {
     label: &'static str,
     class: &'static str,
-    url: String,
+    /// `None` if the table cannot be sorted by the column.
+    url: Option<String>,
     /// The value of `aria-sort`.
     order: Option<&'static str>,
 }
@@ -156,12 +165,17 @@ struct Rendered<'a> {
 
 impl<'a, T> Table<'a, T> {
     pub(crate) fn new(id: &'static str, query: &'a Query, empty: &'a str) -> Self {
-        Self { id, query, empty, prefix: String::new(), rows_per_page: ROWS, columns: Vec::new() }
+        Self { id, query, empty, prefix: String::new(), rows_per_page: ROWS, columns: Vec::new(), is_source_key: None }
     }
 
     /// Gives the table parameters of its own, such as `members-page`, because the page has another.
     pub(crate) fn secondary(self) -> Self {
         Self { prefix: format!("{}-", self.id), ..self }
+    }
+
+    /// Keeps the order of the rows, because their source has sorted them by one of the columns that `is_key` accepts.
+    pub(crate) fn sorted_by_source(self, is_key: fn(&str) -> bool) -> Self {
+        Self { is_source_key: Some(is_key), ..self }
     }
 
     pub(crate) fn rows_per_page(self, rows_per_page: usize) -> Self {
@@ -193,7 +207,7 @@ impl<'a, T> Table<'a, T> {
         let is_sorted_by = |column: &Column<'_, T>| !sort.is_empty() && column.key() == sort.trim_start_matches('-');
 
         let mut rows: Vec<_> = rows.iter().collect();
-        match self.columns.iter().find(|column| is_sorted_by(column)) {
+        match self.columns.iter().find(|column| self.is_source_key.is_none() && is_sorted_by(column)) {
             Some(column) if is_descending => rows.sort_by_cached_key(|row| Reverse((column.cell)(row).into_sort_key())),
             Some(column) => rows.sort_by_cached_key(|row| (column.cell)(row).into_sort_key()),
             None => {}
@@ -205,10 +219,11 @@ impl<'a, T> Table<'a, T> {
             let is_sorted = is_sorted_by(column);
             let descends_next = if is_sorted { !is_descending } else { column.kind == Kind::Number };
             let next = format!("{}{}", if descends_next { "-" } else { "" }, column.key());
+            let is_sortable = !column.label.is_empty() && self.is_source_key.is_none_or(|is_key| is_key(&column.key()));
             headers.push(Header {
                 label: column.label,
                 class: column.class(),
-                url: self.query.with_all(&[(&sort_parameter, &next), (&page_parameter, "")]),
+                url: is_sortable.then(|| self.query.with_all(&[(&sort_parameter, &next), (&page_parameter, "")])),
                 order: is_sorted.then_some(if is_descending { "descending" } else { "ascending" }),
             });
         }

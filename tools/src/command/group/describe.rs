@@ -7,14 +7,16 @@ use clap::Args;
 use corelog_client::consumer::Position;
 use corelog_client::groups::{GroupDescription, MemberDescription};
 use corelog_client::offsets::Offsets;
+use corelog_client::time_lag::{self, Positions, TimeLags};
 use serde_json::{Value, json};
 
-use super::{GroupAdmin, text_or_dash};
+use super::GroupAdmin;
 use crate::exit::Failure;
-use crate::output::{Output, OutputError, Table, count, or_dash, show};
+use crate::output::{Output, OutputError, Table, count, notice, or_dash, show, text_or_dash};
 
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  corelog group describe billing\n  corelog group describe billing --members\n  \
+#[command(after_help = "The lag in seconds is the age of the next record to consume. Only Corelog reports it.\n\n\
+    Examples:\n  corelog group describe billing\n  corelog group describe billing --members\n  \
     corelog group describe billing --json | jq '[.partitions[].lag] | add'")]
 pub(super) struct Describe {
     /// Group id
@@ -32,6 +34,7 @@ struct PartitionRow<'a> {
     committed: Option<i64>,
     end: Option<i64>,
     lag: Option<i64>,
+    lag_seconds: Option<f64>,
     member: Option<&'a MemberDescription>,
 }
 
@@ -63,9 +66,10 @@ impl Describe {
                     None => end.zip(committed).map(|(end, committed)| end.saturating_sub(committed).max(0)),
                 };
                 let member = owners.get(&(topic, partition)).copied();
-                rows.push(PartitionRow { topic, partition, committed, end, lag, member });
+                rows.push(PartitionRow { topic, partition, committed, end, lag, lag_seconds: None, member });
             }
         }
+        add_time_lags(group_admin, &mut rows);
 
         show(|out| match (group_admin.json, out.is_terminal()) {
             (true, _) => out.json(&to_json(&group, &rows)),
@@ -84,8 +88,10 @@ impl Describe {
         let protocol = if group.protocol.is_empty() { String::new() } else { format!(", {}", group.protocol) };
         let member_count = count(group.members.len() as u64, "member");
         let total_lag: i64 = rows.iter().filter_map(|row| row.lag).sum();
+        let seconds = rows.iter().filter_map(|row| row.lag_seconds).fold(0.0, f64::max);
+        let behind = if seconds > 0.0 { format!(", {seconds:.1} s behind") } else { String::new() };
         out.heading(&format!(
-            "{}: {}{protocol}, {member_count}, lag {total_lag}",
+            "{}: {}{protocol}, {member_count}, lag {total_lag}{behind}",
             group.id,
             text_or_dash(&group.state)
         ))?;
@@ -133,8 +139,33 @@ fn ends(
     Ok(ends)
 }
 
+/// Sets the lag in seconds, as far as the leaders report it.
+fn add_time_lags(group_admin: &mut GroupAdmin, rows: &mut [PartitionRow<'_>]) {
+    let mut positions = Positions::default();
+    for row in rows.iter().filter(|row| row.lag > Some(0)) {
+        if let Some(offset) = row.committed
+            && let Some((leader, _)) = group_admin.driver.client().metadata().leader(row.topic, row.partition)
+        {
+            positions.add(leader, row.topic, row.partition, offset);
+        }
+    }
+
+    let mut lags = TimeLags::new();
+    for call in positions.into_calls() {
+        if let Err(failure) = group_admin.request(call, |response| time_lag::decode_into(response, &mut lags)) {
+            notice(format_args!("some lags in seconds are missing: {}", failure.message));
+        }
+    }
+
+    for row in rows {
+        let reported_ms = lags.get(row.topic).and_then(|of_topic| of_topic.get(&row.partition));
+        row.lag_seconds = if row.lag == Some(0) { Some(0.0) } else { reported_ms.map(|ms| *ms as f64 / 1e3) };
+    }
+}
+
 fn lag_table(rows: &[PartitionRow<'_>]) -> Table {
-    let mut table = Table::new(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER", "CLIENT", "HOST"]);
+    let mut table =
+        Table::new(&["TOPIC", "PARTITION", "COMMITTED", "END", "LAG", "MEMBER", "CLIENT", "HOST", "LAG SECONDS"]);
     for row in rows {
         let member_cell = |text: fn(&MemberDescription) -> &str| {
             row.member.map_or("-".to_owned(), |member| text_or_dash(text(member)))
@@ -148,6 +179,7 @@ fn lag_table(rows: &[PartitionRow<'_>]) -> Table {
             member_cell(|member| &member.id),
             member_cell(|member| &member.client_id),
             member_cell(|member| &member.host),
+            or_dash(row.lag_seconds.map(|seconds| format!("{seconds:.1}"))),
         ]);
     }
     table
@@ -200,6 +232,7 @@ fn to_json(group: &GroupDescription, rows: &[PartitionRow<'_>]) -> Value {
             "committed": row.committed,
             "end": row.end,
             "lag": row.lag,
+            "lagSeconds": row.lag_seconds,
             "member": row.member.map(|member| &member.id),
             "client": row.member.map(|member| &member.client_id),
             "host": row.member.map(|member| &member.host),

@@ -3,9 +3,9 @@
 use clap::Args;
 use serde_json::json;
 
-use super::{GroupAdmin, text_or_dash};
+use super::GroupAdmin;
 use crate::exit::Failure;
-use crate::output::{Table, show};
+use crate::output::{Table, show, text_or_dash};
 
 /// Group states as spelled in the protocol.
 const STATES: [&str; 8] =

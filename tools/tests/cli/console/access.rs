@@ -10,7 +10,7 @@ use crate::tls::Certificates;
 const PATHS: [&str; 6] = ["/", "/topics", "/topic?name=open", "/records?topic=open", "/groups", "/group?id=open"];
 
 /// Pages that an anonymous visitor sees only on loopback, and a user only with ACLs beyond those of a consumer.
-const PRIVILEGED_PATHS: [&str; 4] = ["/configs?node=1", "/acls", "/users", "/quotas"];
+const PRIVILEGED_PATHS: [&str; 5] = ["/configs?node=1", "/acls", "/users", "/quotas", "/clients"];
 const SCAN_PATHS: [&str; 2] = ["/search?text=c&topic=", "/tail?topic="];
 
 fn statuses(broker: &Broker, headers: &str) -> [u16; 6] {
@@ -112,12 +112,18 @@ fn sasl_users_are_subject_to_the_acls() {
     let denied = ["/topic?name=secret", "/topic?name=missing", "/records?topic=secret", "/group?id=secret"];
     assert_eq!(denied.map(|path| get(path).status), [403, 403, 403, 404]);
     assert!(!get("/").body.contains("<svg") && get("/configs?topic=open").status == 403);
-    assert_eq!(PRIVILEGED_PATHS.map(|path| get(path).status), [403; 4]);
+    assert_eq!(PRIVILEGED_PATHS.map(|path| get(path).status), [403; 5]);
     assert!(get("/quotas").body.contains("needs DescribeConfigs on the cluster"));
     run("acl add --principal alice --operation describe --cluster --topic secret");
     assert!(get("/").body.contains("<svg"));
     assert_eq!(denied.map(|path| get(path).status), [200, 403, 403, 403]);
-    assert_eq!(PRIVILEGED_PATHS.map(|path| get(path).status), [403, 200, 200, 403]);
+    assert_eq!(PRIVILEGED_PATHS.map(|path| get(path).status), [403, 200, 200, 403, 200]);
+    assert!(
+        get("/clients?filter=sasl_ssl")
+            .rows("clients")
+            .iter()
+            .any(|row| row.starts_with("corelog-console|User:alice|"))
+    );
     assert_eq!(SCAN_PATHS.map(|path| get(&format!("{path}open")).column("records", 4)), [["contents"]; 2]);
     assert_eq!(SCAN_PATHS.map(|path| get(&format!("{path}secret")).status), [403; 2]);
     assert_eq!(get("/tail?topic=secret&paused=on&found=0_0").status, 403);

@@ -12,6 +12,7 @@ use nix::unistd::Pid;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::clients::kcat;
 
 struct Browser {
     driver: Child,
@@ -298,5 +299,41 @@ fn scans_advance_without_scripts_and_tables_are_sorted() {
     browser.click("Migration");
     browser.expect(&["payments Copying", "2026-01-01 00:00:00.000"]);
     browser.screenshot("migration");
+    browser.check_log();
+}
+
+#[test]
+#[ignore = "full tier"]
+fn clients_are_sorted_and_filtered_and_groups_have_a_time_lag() {
+    let broker = options().set("auto.create.topics.enable", "false").start();
+    let cli = Cluster { bootstrap: broker.bootstrap(), broker: None };
+    run(&cli.bootstrap, "topic create orders --partitions 2");
+    run(&cli.bootstrap, "quota set client-id:nightly-import producer_byte_rate=10");
+    let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+    produce(&cli.bootstrap, "orders", Compression::None, &[record(now_ms - 7_500_000, b"v")]);
+    run(&cli.bootstrap, "group reset-offsets billing --topic orders --to earliest --execute");
+
+    let browser = Browser::start();
+    let _writer = kcat(&cli, "-P -t orders -p 0 -X client.id=nightly-import", &"record\n".repeat(2_000));
+    let _reader = kcat(&cli, "-C -t orders -X client.id=search-indexer", "");
+    let mut hostile = connect(&cli.bootstrap, ProducerConfig::default());
+    hostile.call(corelog_client::admin::describe_topics(Some(vec!["missing".to_owned()]))).unwrap();
+
+    browser.open(&broker, "/");
+    browser.click("Clients");
+    browser.expect(&[ATTACK, "search-indexer User:ANONYMOUS", "librdkafka", "unknown topic or partition", " now "]);
+    browser.screenshot("clients");
+    assert_eq!(browser.evaluate("document.querySelectorAll('img, script').length"), 0);
+
+    browser.click("Throttled");
+    browser.expect(&["Age nightly-import"]);
+    browser.enter("filter", "indexer");
+    browser.click("Apply");
+    browser.expect(&["Age search-indexer"]);
+
+    browser.click("Groups");
+    browser.click("billing");
+    browser.expect(&["Time lag 2h", "orders 1 – 0 0 0 0s"]);
+    browser.screenshot("time-lag");
     browser.check_log();
 }

@@ -133,6 +133,7 @@ impl Consumer {
                 FetchState::Unresolved(position) => position.timestamp(),
                 _ => panic!("only unresolved positions are looked up"),
             },
+            ..Default::default()
         });
         let topics: Vec<_> =
             topics.iter().map(|(name, partitions)| ListOffsetsTopic { name, partitions: partitions.into() }).collect();

@@ -68,7 +68,8 @@ pub(crate) fn handle(
     }
 
     let request: ApiVersionsRequest<'_> = request_cx.decode()?;
-    let client = services.clients.entry(request_cx.request.id.connection).or_default();
+    let client = cx.clients.of(request_cx.request.id.connection);
+    client.set_client_id(request_cx.client_id);
     client.set_software(request.client_software_name, request.client_software_version);
     let version = request_cx.to.version;
     let has_valid_software =

@@ -1,8 +1,8 @@
 //! DescribeCluster handler.
 //!
 //! A client listener lists the brokers to anyone, and the fenced ones on request (KIP-1073). The controller listener lists the
-//! controllers to clients that may alter the cluster (KIP-919). The load of the broker, which is Corelog's extension, needs Describe
-//! on the cluster.
+//! controllers to clients that may alter the cluster (KIP-919). The load and the connections of the broker, which are
+//! Corelog's extensions, need Describe on the cluster.
 
 use alloc::format;
 use alloc::string::String;
@@ -11,14 +11,18 @@ use alloc::vec::Vec;
 use corelog_control::metadata::Operation;
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::describe_cluster::{
-    BROKER_ENDPOINTS, CONTROLLER_ENDPOINTS, DescribeClusterBroker, DescribeClusterRequest, DescribeClusterResponse,
+    BROKER_ENDPOINTS, CONTROLLER_ENDPOINTS, ConnectionQuery, DescribeClusterBroker, DescribeClusterRequest,
+    DescribeClusterResponse,
 };
 use corelog_wire::api::metadata::AUTHORIZED_OPERATIONS_OMITTED;
+use corelog_wire::connections::{ConnectionList, LISTED_MAX, Order, SortKey};
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
 use crate::handlers::access::CLUSTER_DENIED;
+use crate::handlers::gather::Collector;
 use crate::handlers::proposals::Proposals;
+use crate::handlers::subrequest::PerShard;
 use crate::handlers::topics::metadata::controller_id;
 use crate::handlers::{HandlerResult, ReplyTo, RequestContext, RequestError, Services};
 use crate::security::Resource;
@@ -31,7 +35,11 @@ pub(crate) fn handle(
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let identity = &services.identity;
-    let request: DescribeClusterRequest = request_cx.decode()?;
+    let request: DescribeClusterRequest<'_> = request_cx.decode()?;
+    if request.connections.limit > 0 {
+        return Ok(list_connections(cx, request_cx, &request.connections));
+    }
+
     let is_controller = cx.config.controller_listener() == Some(request_cx.to.listener);
     if is_controller && let Err(code) = request_cx.authorize(cx, AclOperation::Alter, Resource::Cluster) {
         return Ok(error_response(&request_cx.to, code, CLUSTER_DENIED));
@@ -80,6 +88,40 @@ pub(crate) fn handle(
         clock_ms: if includes_load { cx.now.wall_ms } else { 0 },
         ..DescribeClusterResponse::default()
     }))
+}
+
+/// Gathers the first connections of every shard, and responds with the first of those.
+fn list_connections(cx: &Context<'_>, request_cx: &RequestContext<'_>, query: &ConnectionQuery<'_>) -> HandlerResult {
+    // Only the origin decides, because it waits for a list from each shard even if the ACLs change meanwhile.
+    let to = request_cx.to;
+    if !request_cx.is_subrequest
+        && let Err(code) = request_cx.authorize(cx, AclOperation::Describe, Resource::Cluster)
+    {
+        return error_response(&to, code, CLUSTER_DENIED);
+    }
+    let Some(key) = SortKey::from_name(query.sort_key) else {
+        return error_response(&to, ErrorCode::INVALID_REQUEST, "Unknown sort key");
+    };
+
+    let order = Order { key, is_descending: query.is_descending };
+    let limit = LISTED_MAX.min(query.limit as usize);
+    let local = cx.clients.list(cx.now.monotonic, cx.config, cx.metadata.image(), query, order, limit);
+    let weight = size_of_val(&*local.connections) + request_cx.body.remaining();
+    PerShard::new(cx, request_cx.is_subrequest, local).respond_when_done(cx, weight, move |_, shards| {
+        let mut list = ConnectionList::default();
+        for shard in shards {
+            list.merge(shard, order, limit);
+        }
+
+        let topics: Vec<Vec<_>> =
+            list.connections.iter().map(|it| it.topics.iter().map(String::as_str).collect()).collect();
+        let connections: Vec<_> = list.connections.iter().zip(&topics).map(|(it, topics)| it.to_wire(topics)).collect();
+        to.respond(&DescribeClusterResponse {
+            connection_count: list.count.try_into().unwrap_or(i32::MAX),
+            connections: (&connections).into(),
+            ..DescribeClusterResponse::default()
+        })
+    })
 }
 
 /// Asks the quorum for its leader, and responds. Clients of the controller listener are served by the metadata shard.
@@ -160,7 +202,7 @@ mod tests {
                     include_cluster_authorized_operations: include,
                     endpoint_type: BROKER_ENDPOINTS,
                     include_fenced_brokers: include && version >= 2,
-                    load_window_ms: 0,
+                    ..Default::default()
                 };
                 let reply = host.round_trip(id, version, &request);
                 let response: DescribeClusterResponse<'_> = decode(ApiKey::DescribeCluster, version, &reply);

@@ -218,7 +218,7 @@ pub(crate) fn handle(
     }
 
     let uses_topic_ids = to.version >= FIRST_WITH_TOPIC_IDS;
-    let mut partitions = requested_partitions(&request, requested, uses_topic_ids);
+    let mut partitions = requested_partitions(cx, request_cx, &request, requested, uses_topic_ids);
     let is_read_committed = request.isolation_level == READ_COMMITTED;
     let metadata_offset = cx.metadata.image().offset().0;
 
@@ -305,10 +305,17 @@ fn now_ms(cx: &Context<'_>) -> u64 {
     cx.now.monotonic.as_millis()
 }
 
-fn requested_partitions(request: &FetchRequest<'_>, count: usize, uses_topic_ids: bool) -> FetchPartitions {
+fn requested_partitions(
+    cx: &mut Context<'_>,
+    request_cx: &RequestContext<'_>,
+    request: &FetchRequest<'_>,
+    count: usize,
+    uses_topic_ids: bool,
+) -> FetchPartitions {
     let mut partitions = FetchPartitions::with_capacity(count);
     for topic in request.topics {
         let key = topic_key(topic.topic, topic.topic_id, uses_topic_ids);
+        cx.clients.record_topic(request_cx.client_key, &key);
         partitions.extend(topic.partitions.iter().map(|partition| FetchPartition {
             topic: key.clone(),
             partition: partition.partition,

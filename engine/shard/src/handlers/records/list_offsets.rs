@@ -1,12 +1,14 @@
 //! ListOffsets handler: earliest, latest and timestamp-based offset lookups.
 //!
 //! With `read_committed`, the latest offset is the last stable offset, and records at or above it are not found.
+//! As Corelog's extension, the leader returns a [time lag](corelog_partition::time_lag) with the latest offset.
 
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 use corelog_base::types::{LeaderEpoch, Offset};
 use corelog_metadata::ids::PartitionIndex;
+use corelog_partition::rpc::{Call, CallOutput, CallOwner};
 use corelog_partition::{FoundOffset, Lookup, PartitionId, ReadId, ReadOwner, TimestampTarget};
 use corelog_wire::acl::AclOperation;
 use corelog_wire::api::list_offsets::{
@@ -17,7 +19,9 @@ use corelog_wire::api::list_offsets::{
 use corelog_wire::error_code::ErrorCode;
 
 use crate::context::Context;
-use crate::handlers::delayed::{DelayedOperation, Expired, Gathered, LookupDone, Status, TryComplete, Wait};
+use crate::handlers::delayed::{
+    CallReturned, DelayedOperation, Expired, Gathered, LookupDone, Status, TryComplete, Wait,
+};
 use crate::handlers::gather::Collector;
 use crate::handlers::records::fetch::READ_COMMITTED;
 use crate::handlers::subrequest::{Location, PerPartition, locate_partition, locate_replica, not_leader_error};
@@ -38,6 +42,8 @@ pub(crate) struct DelayedListOffsets {
     partitions: PerPartition<ListOffsetsPartitionResponse>,
     /// Maps the index of each partition with a pending lookup to the offset below which a result is visible.
     pending_lookups: BTreeMap<usize, Offset>,
+    /// The number of time lags that are being measured.
+    pending_lags: usize,
 }
 
 /// A timestamp lookup that waits for the disk.
@@ -59,7 +65,8 @@ pub(crate) fn handle(
     request_cx.check_entries(request.topics.len() + count)?;
 
     let partitions = PerPartition::new(request_cx.is_subrequest, request.topics.len(), count, mark_missing);
-    let mut pending = DelayedListOffsets { to: request_cx.to, partitions, pending_lookups: BTreeMap::new() };
+    let mut pending =
+        DelayedListOffsets { to: request_cx.to, partitions, pending_lookups: BTreeMap::new(), pending_lags: 0 };
     let version = request_cx.to.version;
     let is_read_committed = request.isolation_level == READ_COMMITTED;
     let occurrences = occurrences(&request);
@@ -75,6 +82,7 @@ pub(crate) fn handle(
                 timestamp: UNKNOWN,
                 offset: UNKNOWN,
                 leader_epoch: UNKNOWN_EPOCH,
+                lag_ms: UNKNOWN,
             };
             let found = if let Err(error) = access {
                 Err(error)
@@ -100,6 +108,17 @@ pub(crate) fn handle(
                     pending.pending_lookups.insert(entry, visible_end);
                 }
                 Err(error) => response.error_code = error,
+            }
+
+            let wants_lag = partition.timestamp == LATEST_TIMESTAMP && partition.lag_from >= 0;
+            if let Ok(Location::Local(id)) = found
+                && wants_lag
+                && cx.partitions.is_leader(id)
+            {
+                let owner = CallOwner::RequestOutput(request_cx.request.id, pending.partitions.len());
+                let topic_id = cx.partitions.replica(id).topic_id();
+                cx.calls.send(owner, topic_id, partition.partition_index, Call::TimeLag(Offset(partition.lag_from)));
+                pending.pending_lags += 1;
             }
             pending.partitions.push(found.ok(), response);
         }
@@ -246,7 +265,7 @@ fn fill_in(response: &mut ListOffsetsPartitionResponse, found: Option<FoundOffse
 
 impl DelayedListOffsets {
     fn is_complete(&self) -> bool {
-        self.pending_lookups.is_empty() && self.partitions.pending_shards().is_empty()
+        self.pending_lookups.is_empty() && self.pending_lags == 0 && self.partitions.pending_shards().is_empty()
     }
 }
 
@@ -278,6 +297,16 @@ impl TryComplete<LookupDone> for DelayedListOffsets {
             Ok(found) => fill_in(self.partitions.result_mut(index), found, end),
             Err(error) => self.partitions.result_mut(index).error_code = error,
         }
+        Status::complete_if(self.is_complete())
+    }
+}
+
+impl TryComplete<CallReturned> for DelayedListOffsets {
+    fn try_complete(&mut self, _: &mut Env<'_>, CallReturned(index, _, output): CallReturned) -> Status {
+        if let Some(CallOutput::TimeLag(lag_ms)) = output {
+            self.partitions.result_mut(index).lag_ms = lag_ms;
+        }
+        self.pending_lags -= 1;
         Status::complete_if(self.is_complete())
     }
 }

@@ -48,6 +48,7 @@ use self::response::{TopicName, TopicResult};
 pub(crate) use self::split::ProducePart;
 use self::split::SplitRequest;
 use crate::context::Context;
+use crate::fetch_session::TopicKey;
 use crate::handlers::delayed::{
     Acknowledged, DelayedOperation, Expired, Gathered, Interrupted, NewRecords, Status, TryComplete, Wait,
 };
@@ -304,6 +305,9 @@ impl DelayedProduce {
 
             let known = find_topic(cx.metadata.image(), params.version, &topic).cloned();
             if position == self.topics.len() {
+                if let Some(known) = &known {
+                    cx.clients.record_topic(request_cx.client_key, &TopicKey::Id(known.id()));
+                }
                 let name = known.clone().map_or_else(|| TopicName::unknown(&topic), TopicName::Known);
                 self.topics.push(TopicResult { name, partitions: first..end });
             }

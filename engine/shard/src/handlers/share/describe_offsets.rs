@@ -99,7 +99,7 @@ pub(crate) fn handle(
                 for (position, partition) in offsets.partitions.iter().enumerate() {
                     let key = StateKey::new(group, offsets.id, partition.partition_index);
                     let Some((state_topic, index)) = key.coordinator(cx.metadata.image()) else { continue };
-                    let owner = CallOwner::ShareRequest(request_cx.request.id, lookups.len());
+                    let owner = CallOwner::RequestOutput(request_cx.request.id, lookups.len());
                     let operation = StateOperation::Read { leader_epoch: UNSET };
                     cx.calls.send(owner, state_topic, index, Call::ShareState { key, operation });
                     lookups.push(Lookup { at: (entry, topic, position), state: None, owner });

@@ -32,6 +32,7 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::primitives::Records;
 
 use crate::context::Context;
+use crate::fetch_session::TopicKey;
 use crate::handlers::delayed::{
     DelayedOperation, Expired, Interrupted, ReadBudget, ReadStatus, ShareReplied, Status, TryComplete, Wait,
 };
@@ -269,6 +270,7 @@ fn begin(
     fetch.plan_visits();
 
     for topic in fetched.topics {
+        cx.clients.record_topic(request_cx.client_key, &TopicKey::Id(topic));
         count_request(services, cx, topic, &ShareRequestCounts { fetches: 1, ..ShareRequestCounts::default() });
     }
 

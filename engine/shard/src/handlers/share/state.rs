@@ -116,7 +116,7 @@ fn begin(
                 request_cx.audit_frequent_change(cx, "change_share_state", Resource::Group(group));
             }
 
-            let owner = CallOwner::ShareRequest(request_cx.request.id, entry);
+            let owner = CallOwner::RequestOutput(request_cx.request.id, entry);
             Ok(cx.calls.send(owner, state_topic, index, Call::ShareState { key, operation }))
         });
         pending.outstanding += usize::from(sent.is_ok());

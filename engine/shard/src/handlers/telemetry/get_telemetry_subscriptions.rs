@@ -20,8 +20,8 @@ pub(crate) fn handle(
     request_cx: &RequestContext<'_>,
 ) -> Result<HandlerResult, RequestError> {
     let request: GetTelemetrySubscriptionsRequest = request_cx.decode()?;
-    let client = services.clients.entry(request_cx.request.id.connection).or_default();
-    let source = client.source(request_cx);
+    let client = cx.clients.of(request_cx.request.id.connection);
+    let source = client.source(request_cx.client_id, request_cx.session().address);
     let subscribed = services.telemetry.subscribe(request.client_instance_id, &source, cx.now.monotonic.as_millis());
     let subscription = match subscribed {
         Ok(subscription) => subscription,

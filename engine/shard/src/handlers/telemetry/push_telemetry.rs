@@ -22,8 +22,13 @@ pub(crate) fn handle(
         metrics: request.metrics,
     };
     let now_ms = cx.now.monotonic.as_millis();
-    let client = services.clients.entry(request_cx.request.id.connection).or_default();
-    let pushed = services.telemetry.push(&push, &client.source(request_cx), cx.config.telemetry_bytes_max, now_ms);
+    let client = cx.clients.of(request_cx.request.id.connection);
+    let pushed = services.telemetry.push(
+        &push,
+        &client.source(request_cx.client_id, request_cx.session().address),
+        cx.config.telemetry_bytes_max,
+        now_ms,
+    );
 
     let error_code = match pushed {
         Ok(Some(message)) => {

@@ -601,8 +601,8 @@ fn offsets_and_epochs_are_gathered() {
     produced(&mut host, id);
     let partitions = [0, 1, 2, 3, 4].map(|partition_index| ListOffsetsPartition {
         partition_index,
-        current_leader_epoch: -1,
         timestamp: LATEST_TIMESTAMP,
+        ..Default::default()
     });
     let topics = [ListOffsetsTopic { name: "t", partitions: (&partitions).into() }];
     let request = ListOffsetsRequest { replica_id: -1, topics: (&topics).into(), ..Default::default() };

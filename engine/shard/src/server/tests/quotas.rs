@@ -26,7 +26,7 @@ use corelog_wire::ids::ClientInstanceId;
 use crate::server::testing::{TestBroker, batch, decode, on_shard};
 
 /// Sets a quota for the default user or for the client id "test".
-fn set_quota(host: &mut TestBroker, per_user: bool, key: &str, value: f64) {
+pub(super) fn set_quota(host: &mut TestBroker, per_user: bool, key: &str, value: f64) {
     let entity = match per_user {
         true => QuotaEntity { user: Some(QuotaName::Default), ..Default::default() },
         false => QuotaEntity { client_id: Some(QuotaName::Named("test".to_string())), ..Default::default() },
@@ -36,7 +36,7 @@ fn set_quota(host: &mut TestBroker, per_user: bool, key: &str, value: f64) {
 }
 
 /// Produces a record of `bytes` bytes. Returns the throttle time if there is a response.
-fn produce(host: &mut TestBroker, id: ConnectionId, acks: i16, bytes: usize) -> Option<i32> {
+pub(super) fn produce(host: &mut TestBroker, id: ConnectionId, acks: i16, bytes: usize) -> Option<i32> {
     let records = batch(&[&"x".repeat(bytes)]);
     let partitions = [PartitionProduceData { index: 0, records: Some(&records) }];
     let topics = [TopicProduceData { name: "t", partition_data: (&partitions).into(), ..Default::default() }];
@@ -50,7 +50,7 @@ fn produce(host: &mut TestBroker, id: ConnectionId, acks: i16, bytes: usize) -> 
 }
 
 /// Fetches from offset 0. Returns the throttle time and the record bytes.
-fn fetch(host: &mut TestBroker, id: ConnectionId) -> (i32, usize) {
+pub(super) fn fetch(host: &mut TestBroker, id: ConnectionId) -> (i32, usize) {
     let partitions = [FetchPartition { partition: 0, partition_max_bytes: 1 << 20, ..Default::default() }];
     let topics = [FetchTopic { topic: "t", partitions: (&partitions).into(), ..Default::default() }];
     let request = FetchRequest {

@@ -3,6 +3,7 @@
 use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, LATEST_TIERED_TIMESTAMP, MAX_TIMESTAMP};
 
 use super::*;
+use crate::server::testing::time_lag;
 
 const NOW: i64 = 1_700_000_000_000;
 const FUTURE: i64 = NOW + 1_800_000;
@@ -125,4 +126,25 @@ fn remote_heavy_batch_is_searched_on_the_worker() {
     it.run_until(|it| it.offset(0, EARLIEST_LOCAL_TIMESTAMP) == 3);
     assert_eq!([OLD + 1, MAX_TIMESTAMP].map(|target| it.offset(0, target)), [1, 2]);
     assert_eq!(it.host.jobs_run, 3);
+}
+
+#[test]
+fn time_lag_reads_the_store_once_and_local_records_do_not_wait_for_it() {
+    let mut it = Fixture::with_remote(1, 1, "1000", [600; 8]);
+    it.append(it.host.now.wall_ms - 70, 10);
+
+    // The store does not respond until the fixture runs.
+    let waiting = [0, 1, 2, 3, 4, 5].map(|offset| {
+        let id = it.host.open(10 + offset as u64);
+        time_lag::send(&mut it.host, id, 0, offset);
+        id
+    });
+    assert_eq!(time_lag::measure_ms(&mut it.host, 8), 70);
+    it.host.advance_ms(2_000);
+    assert_eq!(waiting.map(|id| time_lag::decode_ms(&it.host.reply(id))), [-1; 6]);
+
+    it.run_ms(2_000);
+    it.empty_cache();
+    assert_eq!(time_lag::measure_ms(&mut it.host, 0), it.host.now.wall_ms - NOW);
+    assert_eq!(it.host.shard().metrics().tiering.cache_bytes, 0);
 }

@@ -50,7 +50,7 @@ fn send(host: &mut TestBroker, id: ConnectionId, version: i16, requested: &[(&st
 }
 
 fn at(timestamp: i64) -> ListOffsetsPartition {
-    ListOffsetsPartition { partition_index: 0, current_leader_epoch: -1, timestamp }
+    ListOffsetsPartition { partition_index: 0, timestamp, ..Default::default() }
 }
 
 /// Error, timestamp, offset, leader epoch of each partition.

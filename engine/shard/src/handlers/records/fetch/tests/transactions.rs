@@ -11,8 +11,8 @@ use corelog_wire::api::list_offsets::{
 use corelog_wire::record_batch::{BatchBuilder, NewRecord, ProduceRules};
 
 use super::*;
-use crate::server::testing::StoredLog;
 use crate::server::testing::pressure::small_tail_cache;
+use crate::server::testing::{StoredLog, time_lag};
 
 const TOPIC: TopicId = TopicId([1; 16]);
 const INDEX: &str = "topics/t-0/00000000000000000000.txnindex";
@@ -133,8 +133,7 @@ impl Fixture {
     }
 
     fn list_offset(&mut self, isolation_level: i8, timestamp: i64) -> i64 {
-        let partitions =
-            [ListOffsetsPartition { partition_index: self.partition, current_leader_epoch: -1, timestamp }];
+        let partitions = [ListOffsetsPartition { partition_index: self.partition, timestamp, ..Default::default() }];
         let topics = [ListOffsetsTopic { name: "t", partitions: (&partitions).into() }];
         let request = ListOffsetsRequest { replica_id: -1, isolation_level, topics: (&topics).into(), timeout_ms: 0 };
         let Fetcher { host, id, .. } = &mut self.fetcher;
@@ -443,4 +442,28 @@ fn last_stable_offset_is_not_below_the_log_start_offset() {
     logs.begin_log_start(id, Offset(2));
     it.sync();
     assert_eq!((it.read(2), it.list_offset(READ_COMMITTED, -1)), ((2, 2, vec![]), 2));
+}
+
+#[test]
+fn time_lag_skips_markers_and_aborted_records_but_not_open_transactions() {
+    for is_on_disk in [false, true] {
+        let mut it = Fixture::new();
+        let written_ms = it.fetcher.host.now.wall_ms;
+        it.run("w1 w2 W1 a1 c2 W1 c1 W2 a2");
+        if is_on_disk {
+            it.restart(2);
+        }
+        let host = &mut it.fetcher.host;
+        host.advance_ms(1_000);
+
+        let age_of = |offset| host.now.wall_ms - (written_ms + 1 + offset);
+        let expected = [age_of(1), age_of(1), age_of(5), age_of(5), 0, 0, 0];
+        assert_eq!([0, 1, 2, 4, 6, 8, 9].map(|offset| time_lag::measure_ms(host, offset)), expected);
+
+        it.run("w3");
+        it.fetcher.host.advance_ms(500);
+        assert_eq!(time_lag::measure_ms(&mut it.fetcher.host, 6), 490);
+        it.run("a3");
+        assert_eq!(time_lag::measure_ms(&mut it.fetcher.host, 6), 0);
+    }
 }

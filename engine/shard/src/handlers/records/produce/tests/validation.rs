@@ -33,7 +33,7 @@ fn error_with(configs: &[(&str, &str)], records: &[u8]) -> ErrorCode {
 }
 
 pub(super) fn offset_for(host: &mut TestBroker, timestamp: i64) -> (ErrorCode, i64) {
-    let partitions = [ListOffsetsPartition { partition_index: 0, timestamp, current_leader_epoch: -1 }];
+    let partitions = [ListOffsetsPartition { partition_index: 0, timestamp, ..Default::default() }];
     let topics = [ListOffsetsTopic { name: "t", partitions: (&partitions).into() }];
     let id = host.open(7);
     host.send(id, 9, &ListOffsetsRequest { replica_id: -1, topics: (&topics).into(), ..Default::default() });
