@@ -3,7 +3,7 @@
 //! Each node has free loopback ports, an empty data directory and its own process group. The kernel kills it if this process dies.
 
 mod node;
-pub(crate) mod volume;
+pub mod volume;
 
 use std::fs;
 use std::net::TcpListener;

@@ -14,15 +14,18 @@ use crate::{Error, Result};
 const CGROUP_V1: &str = "/sys/fs/cgroup/blkio";
 const CGROUP_V2: &str = "/sys/fs/cgroup";
 
+/// The file system of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
-pub(crate) enum FileSystem {
+#[expect(missing_docs, reason = "comments would become help text")]
+pub enum FileSystem {
     Ext4,
     Xfs,
 }
 
 /// Linux limits reads and writes separately.
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
-pub(crate) enum Direction {
+#[expect(missing_docs, reason = "comments would become help text")]
+pub enum Direction {
     Read,
     Write,
 }
@@ -37,7 +40,8 @@ pub(crate) struct DiskUsage {
 }
 
 /// Dropping it removes the limits, the mount and the device.
-pub(crate) struct Volume {
+#[derive(Debug)]
+pub struct Volume {
     mount_point: PathBuf,
     device: String,
     /// `MAJOR:MINOR`.
@@ -49,7 +53,7 @@ pub(crate) struct Volume {
 
 impl Volume {
     /// Mounts a new file system without limits. Its sparse image is beside the mount point.
-    pub(super) fn mount(mount_point: &Path, file_system: FileSystem, gibibytes: u32) -> Result<Self> {
+    pub fn mount(mount_point: &Path, file_system: FileSystem, gibibytes: u32) -> Result<Self> {
         let is_v1 = Path::new(CGROUP_V1).exists();
         if !nix::unistd::geteuid().is_root() {
             return Err(Error::Options("a volume needs root privileges".to_owned()));
@@ -89,15 +93,20 @@ impl Volume {
         Ok(volume)
     }
 
+    /// Returns the command that makes the limits apply to a shell and its children, unless they apply to all processes.
+    pub fn join_command(&self) -> Option<String> {
+        Some(format!("echo $$ >{}/cgroup.procs", self.group.as_ref()?.display()))
+    }
+
     /// Returns the words to put before a command so that the limits apply to it.
     pub(super) fn command_prefix(&self) -> Vec<String> {
-        let Some(group) = &self.group else { return Vec::new() };
-        let script = format!(r#"echo $$ >{}/cgroup.procs && exec "$@""#, group.display());
+        let Some(join) = self.join_command() else { return Vec::new() };
+        let script = format!(r#"{join} && exec "$@""#);
         ["sh", "-c", &script, "sh"].map(str::to_owned).into()
     }
 
     /// Sets the limits per second. 0 is no limit.
-    pub(crate) fn limit(&self, direction: Direction, megabytes: u32, operations: u32) -> Result<()> {
+    pub fn limit(&self, direction: Direction, megabytes: u32, operations: u32) -> Result<()> {
         let name = match direction {
             Direction::Read => "read",
             Direction::Write => "write",

@@ -12,14 +12,16 @@ use clap::Parser;
 use corelog_tests::harness::broker::Options;
 use corelog_tests::harness::cluster::Cluster;
 use corelog_wire::compression::Compression;
+use disk::Disk;
 use faults::SAMPLED_NODE;
 use latency::Latencies;
 use run_control::RunControl;
-use samples::{METRICS, Metric, Sample, Sampler};
+use samples::{KEPT_TOPIC, METRICS, Metric, Sample, Sampler};
 use topic::{Progress, Topic, connect, create};
 use trend::Trend;
 
 mod churn;
+mod disk;
 mod faults;
 mod latency;
 mod reader;
@@ -37,6 +39,8 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 /// An empty topic for fetches that wait.
 const QUIET_TOPIC: &str = "quiet";
 
+const NODES: i32 = 3;
+
 /// Number of consumer group members.
 const MEMBERS: u64 = 3;
 
@@ -47,6 +51,7 @@ const LOG_LINES: usize = 40;
 #[derive(Default)]
 struct Counts {
     records: u64,
+    kept_records: u64,
     retention_resets: u64,
     topics: u64,
     connections: u64,
@@ -60,10 +65,14 @@ struct Arguments {
     /// Duration of the load
     #[arg(long, default_value_t = 30, value_parser = clap::value_parser!(u64).range(1..))]
     minutes: u64,
+    /// Write limit of each node's disk. Without root privileges, it is only stated to the nodes
+    #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..))]
+    disk_mb_per_s: u32,
 }
 
 fn main() -> ExitCode {
-    match soak(Duration::from_secs(60 * Arguments::parse().minutes)) {
+    let arguments = Arguments::parse();
+    match soak(Duration::from_secs(60 * arguments.minutes), arguments.disk_mb_per_s) {
         Ok(true) => ExitCode::SUCCESS,
         Ok(false) => ExitCode::FAILURE,
         Err(failure) => {
@@ -74,8 +83,8 @@ fn main() -> ExitCode {
 }
 
 /// Runs the test. Returns true if all metrics stayed flat.
-fn soak(length: Duration) -> Result<bool, String> {
-    let options = Options::new()
+fn soak(length: Duration, disk_mb_per_s: u32) -> Result<bool, String> {
+    let mut options = Options::new()
         .cores(2)
         .argument("--memory")
         .argument("128M")
@@ -90,7 +99,27 @@ fn soak(length: Duration) -> Result<bool, String> {
         .set("default.replication.factor", "3")
         .set("min.insync.replicas", "2")
         .set("leader.imbalance.check.interval.seconds", "5");
-    let mut cluster = Cluster::start_with(3, options);
+
+    let mut disks = Vec::new();
+    if nix::unistd::geteuid().is_root() {
+        for _ in 0..NODES {
+            disks.push(Disk::mount(length, disk_mb_per_s).map_err(|error| format!("cannot mount a volume: {error}"))?);
+        }
+    } else {
+        println!("note: limited volumes need root privileges; the nodes only schedule their I/O for the limit");
+        options = options.set("corelog.disk.bytes.per.second", &format!("{disk_mb_per_s}000000"));
+    }
+
+    let mut cluster = Cluster::new(NODES, options);
+    for id in 1..=NODES {
+        let options = match disks.get(id as usize - 1) {
+            Some(disk) => disk.apply_to(cluster.options(id)),
+            None => cluster.options(id),
+        };
+        cluster.spawn(id, options);
+    }
+    cluster.wait_ready();
+
     let topics = topics();
     let mut driver = connect(&cluster.node(SAMPLED_NODE).bootstrap(), |_| {})?;
     for topic in &topics {
@@ -120,16 +149,17 @@ fn soak(length: Duration) -> Result<bool, String> {
         }
     }
 
-    let Counts { records, retention_resets, topics, connections, faults } =
+    let Counts { records, kept_records, retention_resets, topics, connections, faults } =
         counts.into_inner().unwrap_or_else(PoisonError::into_inner);
     println!(
         "{records} records read, none lost ({retention_resets} offset resets due to retention); {faults} faults; churned \
          {topics} topics and groups and {connections} connections"
     );
+    println!("{kept_records} kept records read by a lagging consumer, and again at the end");
     Ok(report(&samples))
 }
 
-fn topics() -> [Topic; 4] {
+fn topics() -> [Topic; 5] {
     use Compression::{Gzip, Lz4, None, Snappy, Zstd};
     let by_size = &[("segment.bytes", "1048576"), ("retention.bytes", "12582912")];
     let by_time = &[("segment.bytes", "1048576"), ("retention.ms", "60000"), ("segment.ms", "15000")];
@@ -139,11 +169,14 @@ fn topics() -> [Topic; 4] {
         ("cleanup.policy", "compact"),
         ("min.cleanable.dirty.ratio", "0.3"),
     ];
+    let mut kept = Topic::new(KEPT_TOPIC, &[("segment.bytes", "16777216"), ("retention.ms", "-1")], &[None], 0);
+    kept.records_per_second = 300;
     [
         Topic::new("plain", by_size, &[None], 0),
         Topic::new("grouped", by_size, &[None, Lz4], 0),
         Topic::new("compressed", by_time, &[Zstd, Gzip, Snappy, Lz4], 0),
         Topic::new("compacted", compacted, &[None, Zstd], 2_000),
+        kept,
     ]
 }
 
@@ -151,7 +184,7 @@ fn topics() -> [Topic; 4] {
 fn load(
     control: &RunControl,
     cluster: &mut Cluster,
-    topics: &[Topic; 4],
+    topics: &[Topic; 5],
     counts: &Mutex<Counts>,
 ) -> Vec<(f64, Sample)> {
     let latencies = &Latencies::default();
@@ -159,7 +192,7 @@ fn load(
     let address = cluster.node(SAMPLED_NODE).address();
     let bootstrap = cluster.node(SAMPLED_NODE).bootstrap();
     let bootstrap = bootstrap.as_str();
-    let [plain, grouped, compressed, compacted] = topics;
+    let [plain, grouped, compressed, compacted, kept] = topics;
     let group = &Mutex::new(Progress::from_first(grouped, true));
     let count = |add: &dyn Fn(&mut Counts)| add(&mut counts.lock().unwrap_or_else(PoisonError::into_inner));
     let count = &count;
@@ -179,6 +212,11 @@ fn load(
         }
         spawn_worker(scope, control, move || {
             reader::reread_periodically(control, bootstrap, &[plain, compressed, compacted])
+        });
+        spawn_worker(scope, control, move || {
+            let records = reader::fall_behind_repeatedly(control, bootstrap, kept)?;
+            count(&|counts| counts.kept_records = records);
+            Ok(())
         });
         for member in 0..MEMBERS {
             spawn_worker(scope, control, move || reader::run_group_member(control, bootstrap, grouped, group, member));

@@ -1,4 +1,4 @@
-//! Soak test consumers: tail readers, catch-up readers and a group with membership churn.
+//! Soak test consumers: tail readers, catch-up readers, a lagging reader and a group with membership churn.
 
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
@@ -20,12 +20,55 @@ const POLL_TIMEOUT: Duration = Duration::from_millis(200);
 /// Interval between full reads.
 const REREAD_INTERVAL: Duration = Duration::from_secs(15);
 
-/// Reads a topic from its first record to its last one, as it is written.
-pub(crate) fn follow(control: &RunControl, address: &str, topic: &Topic) -> Result<Progress, String> {
+/// The pauses of the lagging reader in seconds. The tail cache covers about the first, and the others span faults.
+const LAG_SECONDS: [u64; 3] = [20, 90, 240];
+
+/// Reads a topic without retention, and pauses whenever it has caught up. At the end, reads all of it again. Returns the number
+/// of records.
+pub(crate) fn fall_behind_repeatedly(control: &RunControl, address: &str, topic: &Topic) -> Result<u64, String> {
+    let mut driver = read_from_beginning(address, topic)?;
+    let mut progress = Progress::from_first(topic, false);
+    for seconds in LAG_SECONDS.into_iter().cycle() {
+        let is_last = !control.pause(Duration::from_secs(seconds)) && topic.finishes_within(POLL_TIMEOUT);
+        catch_up(control, &mut driver, topic, &mut progress)?;
+        if is_last || control.is_aborted() {
+            break;
+        }
+    }
+
+    let mut again = Progress::from_first(topic, false);
+    catch_up(control, &mut read_from_beginning(address, topic)?, topic, &mut again)?;
+    Ok(again.records)
+}
+
+/// Reads the records that are acknowledged by now. None may have been deleted.
+fn catch_up(control: &RunControl, driver: &mut Driver, topic: &Topic, progress: &mut Progress) -> Result<(), String> {
+    let acknowledged = topic.acknowledged();
+    let began = Instant::now();
+    while !progress.has_seen(&acknowledged) {
+        if control.is_aborted() || began.elapsed() > REQUEST_TIMEOUT {
+            return Err(format!("{}: lagging reader did not catch up", topic.name));
+        }
+        match driver.client_mut().0.take_read() {
+            None => driver.poll(POLL_TIMEOUT),
+            Some(ReadEvent::Fetched(fetched)) => check_records(&fetched, topic, progress)?,
+            Some(ReadEvent::Failed { error, .. }) => return Err(format!("{}: {error}", topic.name)),
+        }
+    }
+    Ok(())
+}
+
+fn read_from_beginning(address: &str, topic: &Topic) -> Result<Driver, String> {
     let mut driver = connect(address, |_| {})?;
     for partition in 0..topic.partitions {
         driver.client_mut().0.assign(topic.name, partition as i32, Position::Beginning);
     }
+    Ok(driver)
+}
+
+/// Reads a topic from its first record to its last one, as it is written.
+pub(crate) fn follow(control: &RunControl, address: &str, topic: &Topic) -> Result<Progress, String> {
+    let mut driver = read_from_beginning(address, topic)?;
     let mut progress = Progress::from_first(topic, false);
     while !topic.is_finished() || !progress.has_seen(&topic.acknowledged()) {
         if control.is_aborted() {

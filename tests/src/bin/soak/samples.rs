@@ -13,6 +13,9 @@ use crate::SAMPLE_INTERVAL;
 use crate::latency::Latencies;
 use crate::trend::Tolerance;
 
+/// The topic without retention. Its records do not count as disk usage, which must otherwise stay flat.
+pub(crate) const KEPT_TOPIC: &str = "kept";
+
 const MIB: f64 = 1_048_576.0;
 
 /// A sampled metric and its growth tolerance.
@@ -63,9 +66,9 @@ impl<'a> Sampler<'a> {
             status.vmrss.ok_or_else(|| Error::other("process status has no VmRSS"))? as f64 / 1024.0,
             process.fd_count().map_err(Error::other)? as f64,
             status.threads as f64,
-            allocated(&self.data)? as f64 / MIB,
-            memory(&page, 0) / MIB,
-            memory(&page, 1) / MIB,
+            (allocated(&self.data)? as f64 - sum(&page, "kafka_log_log_size", "topic", KEPT_TOPIC)) / MIB,
+            sum(&page, "corelog_shard_memory_bytes", "shard", "0") / MIB,
+            sum(&page, "corelog_shard_memory_bytes", "shard", "1") / MIB,
             self.latencies.take_p99().unwrap_or(SAMPLE_INTERVAL).as_secs_f64() * 1e3,
         ])
     }
@@ -90,10 +93,10 @@ fn allocated(dir: &Path) -> Result<u64> {
     Ok(bytes)
 }
 
-/// Returns the total memory in bytes that a shard reports.
-fn memory(page: &str, shard: u32) -> f64 {
-    let of_shard = format!("shard=\"{shard}\"");
-    let samples = page.lines().filter(|line| line.starts_with("corelog_shard_memory_bytes{"));
-    let samples = samples.filter(|line| line.contains(&of_shard));
+/// Returns the sum of the samples of `family` whose `label` has `value`.
+fn sum(page: &str, family: &str, label: &str, value: &str) -> f64 {
+    let start = format!("{family}{{");
+    let pair = format!("{label}=\"{value}\"");
+    let samples = page.lines().filter(|line| line.starts_with(&start) && line.contains(&pair));
     samples.filter_map(|line| line.rsplit_once(' ')?.1.parse::<f64>().ok()).sum()
 }
