@@ -13,8 +13,8 @@ mod corrupt_replicas;
 mod fetcher;
 mod follower_sessions;
 pub mod handover;
-pub mod high_watermarks;
 mod interface;
+pub mod lag_round;
 mod leader;
 mod log_reports;
 mod low_disk;
@@ -30,6 +30,7 @@ pub mod rpc;
 pub mod shard_balance;
 pub mod share_state;
 mod throttle;
+pub mod time_lag;
 pub mod transaction_writes;
 pub mod transactions;
 
