@@ -231,7 +231,7 @@ pub(crate) fn describe_cluster(
     endpoint_type: i8,
 ) -> (ErrorCode, i32, Vec<String>) {
     let frame = call(to, security, 1, &DescribeClusterRequest { endpoint_type, ..Default::default() }).unwrap();
-    let (_, response) = decode::<DescribeClusterRequest>(&frame, 1).unwrap();
+    let (_, response) = decode::<DescribeClusterRequest<'_>>(&frame, 1).unwrap();
     let nodes = response.brokers.iter().map(|it| format!("{}@{}:{}", it.broker_id, it.host, it.port));
     (response.error_code, response.controller_id, nodes.collect())
 }
