@@ -225,7 +225,7 @@ mod tests {
         for position in 0..1_000 {
             let partition = Watched::Local(PartitionId(random.u32(..3)));
             if model.is_empty() || random.bool() {
-                let watcher = Watcher::Session { id: 1, entry };
+                let watcher = Watcher::Session { id: 1, entry: position };
                 model.push((partition, watcher, watches.insert(partition, watcher)));
             } else {
                 watches.remove(model.remove(random.usize(..model.len())).2);
