@@ -35,6 +35,11 @@ use super::sync_group::SyncGroup;
 const IOVECS_MAX: usize = 1024;
 /// Bytes of one durable write call; below Linux's limit of 2 GiB less a page, and a multiple of every block size.
 const DURABLE_BYTES_MAX: usize = 1 << 30;
+/// Reads from this size run on worker threads. Even without waiting for the data, ext4 waits for a file's extent tree, and the
+/// kernel allocates and copies the pages. Smaller reads are mostly of the journal, whose files have few extents.
+const OFFLOADED_READ_BYTES_MIN: usize = 64 << 10;
+/// Further reads start in the reactor, so that commits still find a worker.
+const OFFLOADED_READS_MAX: usize = 64;
 /// Permissions of new files, before the umask.
 pub(crate) const FILE_MODE: u32 = 0o644;
 /// As [`FILE_MODE`], for directories.
@@ -67,6 +72,8 @@ pub(crate) struct FileOps {
     offloads_all: bool,
     /// The number of chains with [`Chain::is_background_sync`].
     background_syncs: usize,
+    /// The number of chains with [`Chain::is_offloaded_read`].
+    offloaded_reads: usize,
 }
 
 /// The result of a chain.
@@ -86,6 +93,8 @@ struct Chain {
     dispatch: Dispatch,
     /// Whether it is background work that may commit the file system's journal.
     is_background_sync: bool,
+    /// Whether it is a large read for a client or follower, and has a worker.
+    is_offloaded_read: bool,
 }
 
 /// State of the current step's in-flight operation.
@@ -132,6 +141,7 @@ impl FileOps {
             truncate_on_ring,
             offloads_all: false,
             background_syncs: 0,
+            offloaded_reads: 0,
         }
     }
 
@@ -174,6 +184,11 @@ impl FileOps {
         let is_background_sync = dispatch == Dispatch::BACKGROUND && steps.iter().any(is_sync);
         self.background_syncs += usize::from(is_background_sync);
 
+        let is_offloaded_read =
+            dispatch == Dispatch::READ && self.offloaded_reads < OFFLOADED_READS_MAX && steps.iter().any(is_large_read);
+        self.offloaded_reads += usize::from(is_offloaded_read);
+        dispatch.is_offloaded |= is_offloaded_read;
+
         // A commit takes the slower path through a worker only while it is likely to block.
         dispatch.is_offloaded |= self.offloads_all || (dispatch.is_commit && self.background_syncs > 0);
 
@@ -188,6 +203,7 @@ impl FileOps {
             call: Call::Plain,
             dispatch,
             is_background_sync,
+            is_offloaded_read,
         });
         self.run(ring, key as u32);
     }
@@ -258,6 +274,7 @@ impl FileOps {
     fn end(&mut self, key: u32, outcome: Result<(), Errno>) {
         let chain = self.chains.remove(key as usize);
         self.background_syncs -= usize::from(chain.is_background_sync);
+        self.offloaded_reads -= usize::from(chain.is_offloaded_read);
         let result = match outcome {
             Ok(()) => Ok(chain.reads),
             Err(errno) => Err(io_error(chain.index, errno, &chain.step, &self.files)),
@@ -392,6 +409,10 @@ fn dispatch_of(op: OpId) -> Dispatch {
         | StorageTask::Move
         | StorageTask::Close => Dispatch::BACKGROUND,
     }
+}
+
+fn is_large_read(step: &Step) -> bool {
+    matches!(step, Step::Read { len: OFFLOADED_READ_BYTES_MIN.., .. })
 }
 
 fn is_sync(step: &Step) -> bool {

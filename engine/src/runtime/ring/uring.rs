@@ -18,9 +18,9 @@ use crate::runtime::provided::{CHUNK_BYTES, GROUP, ProvidedBuffers};
 pub(super) const SUBMISSIONS: u32 = 512;
 /// Completion queue size. The kernel buffers any overflow.
 const COMPLETIONS: u32 = 4096;
-/// Limits on kernel worker threads for files and for sockets. The first is well above the number of background jobs
-/// and splices, so that the syncs of a commit do not queue after them.
-const WORKERS_MAX: [u32; 2] = [64, 64];
+/// Limits on kernel worker threads for files and for sockets. The first is well above the number of background jobs,
+/// large reads and splices, so that the syncs of a commit do not queue after them.
+const WORKERS_MAX: [u32; 2] = [128, 64];
 /// `IORING_RECVSEND_POLL_FIRST`: skip the initial receive attempt.
 const POLL_FIRST: u16 = 1;
 
