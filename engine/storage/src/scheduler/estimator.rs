@@ -240,10 +240,13 @@ impl Estimator {
                 // No burst lasts for two samples, so these stalls had another cause, such as a lack of CPU time.
                 let lasting = sample.throughput.zip(previous, u64::min);
                 let is_disproved = lasting.written_bytes() > self.capacity.percent(*SAME_PERCENT.end()).written_bytes();
-                if is_disproved {
-                    self.writes_settled_until = now;
-                } else if now < self.saturated_at + length {
+                if now < self.saturated_at + length && !is_disproved {
                     return;
+                }
+
+                // Stalls below the limit suggest that it was noise, however often it was measured.
+                if is_disproved || sample.is_stalled {
+                    self.writes_settled_until = now;
                 }
             }
             Phase::Steady | Phase::Probing => {}
