@@ -85,11 +85,18 @@ fn guide_restores_a_cluster() {
     let new = start_cluster(settings.fold(store.options(), |options, (key, value)| options.set(key, value)));
     run_script(&new.bootstrap(), &restore);
 
-    // Each replica needs the last index, but no chunk.
+    // A scrape would download the next record of a lagging group, for its lag in seconds.
     let mut partition = leader_of(&new, "orders");
+    let reset = |to| run(new.node(1), &format!("group reset-offsets billing --topic orders:0 --to {to} --execute"));
+    assert_eq!(ClusterClient::new(&new.bootstrap()).committed_offsets("billing"), [(0, 15)]);
+    reset(20);
+
+    // Each replica needs the last index, but no chunk.
     for id in new.ids() {
         assert!(metric(new.node(id), "downloaded_bytes_total") < 1_000);
     }
+
+    reset(15);
     assert!(run_script(&new.bootstrap(), &verify).contains(&lines([2])));
     wait_until("the configs are equal", || run(new.node(1), "config get topic:orders") == configs);
     assert_eq!(partition.log_start(), 2);
