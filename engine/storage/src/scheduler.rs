@@ -43,8 +43,6 @@ const CATCH_UP: Micros = Micros::from_millis(30);
 const LOOKAHEAD: usize = 16;
 /// Refused work counts as pending for this long.
 const REFUSAL_TIME: Micros = Micros::from_secs(1);
-/// Reads through the page cache are slow once some have been in flight for this long without a break.
-const SLOW_READS_TIME: Micros = Micros::from_millis(60);
 /// The interval between a shard's reports to a device. One per commit would contend for its lock.
 const REPORT_INTERVAL: Micros = Micros::from_millis(10);
 
@@ -167,8 +165,6 @@ pub(crate) struct Scheduler {
     /// A read through the page cache may not need the device at all, so only direct reads are queued.
     has_direct_reads: bool,
     reads_in_flight: usize,
-    /// Since when there have been reads in flight without a break.
-    reading_since: Option<Instant>,
     running: BTreeMap<OpId, Running>,
     commit_times: CommitTimes,
     /// Work that [`Self::request_spare`] has refused counts as pending until then.
@@ -198,7 +194,6 @@ impl Scheduler {
             of_file: BTreeMap::new(),
             has_direct_reads,
             reads_in_flight: 0,
-            reading_since: None,
             running: BTreeMap::new(),
             commit_times: CommitTimes::default(),
             refused_until: Instant::ZERO,
@@ -335,9 +330,6 @@ impl Scheduler {
             None => result,
         };
         self.reads_in_flight -= usize::from(task == StorageTask::Read);
-        if self.reads_in_flight == 0 {
-            self.reading_since = None;
-        }
         Some(result)
     }
 
@@ -388,11 +380,6 @@ impl Scheduler {
         let is_due = now >= self.report_at;
         if is_due {
             self.report_at = now + REPORT_INTERVAL;
-        }
-
-        if self.reads_in_flight > 0 && !self.has_direct_reads {
-            let since = *self.reading_since.get_or_insert(now);
-            self.devices[self.journal_device].unreported.has_slow_reads |= now >= since + SLOW_READS_TIME;
         }
 
         for (index, local) in self.devices.iter_mut().enumerate() {

@@ -29,9 +29,6 @@ const ERROR_PERCENT: u64 = 5;
 /// If this percentage of the foreground's bytes is queued while commits stall, producers are limited by the device. There is then no
 /// spare rate, whatever the estimate says.
 const OVERLOAD_PERCENT: u64 = 70;
-/// If commits stall while readers wait for the device, there is no spare rate until they have not waited for this long. On ext4, a write
-/// to a segment may have to read its extent tree. That queues behind the readers, and blocks the file system's journal meanwhile.
-const READERS_FIRST_TIME: Micros = Micros::from_secs(2);
 /// The most that a shard reserves in order to get a turn.
 const TURN: Load = Load::writes(OPERATION_BYTES_MAX, 1);
 
@@ -49,8 +46,6 @@ pub(super) struct Usage {
     pub(super) wants_more: bool,
     pub(super) has_commits: bool,
     pub(super) has_stalls: bool,
-    /// Readers have waited for longer than the page cache or an idle device would take.
-    pub(super) has_slow_reads: bool,
     /// The share of the device that required copying has claimed.
     pub(super) copy_percent: u64,
 }
@@ -64,7 +59,6 @@ impl Usage {
         self.wants_more |= other.wants_more;
         self.has_commits |= other.has_commits;
         self.has_stalls |= other.has_stalls;
-        self.has_slow_reads |= other.has_slow_reads;
         self.copy_percent = self.copy_percent.max(other.copy_percent);
     }
 }
@@ -100,8 +94,6 @@ pub(super) struct Device {
     period_start: Instant,
     /// The time up to which pending work is counted.
     pending_until: Instant,
-    /// See [`READERS_FIRST_TIME`].
-    readers_first_until: Instant,
     sample: PartialSample,
     spare_clock: Clock,
     /// Indexed by [`Class`].
@@ -141,7 +133,6 @@ impl Device {
             period: Usage::default(),
             period_start: Instant::ZERO,
             pending_until: Instant::ZERO,
-            readers_first_until: Instant::ZERO,
             sample: PartialSample::default(),
             spare_clock: Clock::default(),
             share_clocks: Default::default(),
@@ -182,10 +173,6 @@ impl Device {
         let queued_bytes = if period.has_stalls { period.queued_bytes } else { 0 };
         self.queued_bytes = average(self.queued_bytes, queued_bytes * 1_000_000 / length.0);
 
-        if period.has_slow_reads && (period.has_stalls || now < self.readers_first_until) {
-            self.readers_first_until = now + READERS_FIRST_TIME;
-        }
-
         self.sample.foreground += period.foreground;
         self.sample.total += period.foreground;
         self.sample.total += period.background;
@@ -207,7 +194,7 @@ impl Device {
                 foreground,
                 commit_bytes_max: self.rates.commits.written_bytes(),
                 is_stalled: stalled >= nearly_all,
-                is_pending: pending >= nearly_all && now >= self.readers_first_until,
+                is_pending: pending >= nearly_all,
                 wants_more,
             };
             self.estimator.handle_sample(now, sample);
@@ -229,9 +216,7 @@ impl Device {
             (limit.write_operations() - operations).max(capacity.percent(HEADROOM_PERCENT).write_operations());
         let spare = self.estimator.spare(now, self.foreground).zip(Load::writes(0, yielded), u64::max);
         let is_overloaded = self.queued_bytes > self.foreground.percent(OVERLOAD_PERCENT).written_bytes();
-        let has_spare = !is_overloaded
-            && now >= self.readers_first_until
-            && capacity.percent(SPARE_PERCENT_MIN).percent_of(spare) <= 100;
+        let has_spare = !is_overloaded && capacity.percent(SPARE_PERCENT_MIN).percent_of(spare) <= 100;
         self.rates.spare = has_spare.then_some(spare);
     }
 

@@ -223,26 +223,6 @@ fn background_reads_yield_to_readers() {
 }
 
 #[test]
-fn write_back_pauses_from_a_stall_until_readers_no_longer_wait() {
-    let mut scheduler = Scheduler::new(&Devices::new(1, &[0], CLOUD_LIMITS), 0, 0, false);
-    scheduler.submit(StorageTask::Read, OpId(0), vec![Step::Read { file: FILE, offset: 0, len: 1 }], &mut Vec::new());
-
-    let mut paused = Vec::new();
-    for step in 1..50 {
-        let now = step * 200_000;
-        commit(&mut scheduler, step, now - if step == 10 || step == 45 { 50_000 } else { 1_000 }, now);
-        scheduler.poll(Instant(now), Demand::default(), &mut Vec::new());
-        if step == 30 {
-            scheduler.handle_completion(StorageTask::Read, OpId(0), Ok(Vec::new()));
-        }
-        if !scheduler.has_spare() {
-            paused.push(step);
-        }
-    }
-    assert_eq!(paused, Vec::from_iter(10..40));
-}
-
-#[test]
 fn overlapping_stalls_count_once() {
     let mut scheduler = Scheduler::new(&Devices::new(1, &[0], DiskLimits::default()), 0, 0, false);
     commit(&mut scheduler, 1, 0, 1_000);
