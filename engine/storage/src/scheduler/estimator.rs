@@ -34,9 +34,6 @@ const SAME_PERCENT: RangeInclusive<u64> = 90..=112;
 /// The same for consecutive samples at a limit on operations, and the number of them that reveal it.
 const CONSTANT_PERCENT: RangeInclusive<u64> = 93..=107;
 const CONSTANT_SAMPLES_MIN: u64 = 3;
-/// Beside write-back, that limit may show at this percentage of the highest rate. On ext4, a commit takes two operations in a reused
-/// journal file, and up to six in a new one, where it also writes the metadata that write-back has changed.
-const COSTLY_COMMITS_PERCENT: u64 = 45;
 /// A quantity that is used to this percentage may be the one that limits the device.
 const SUSPECT_PERCENT: u64 = 80;
 /// Background work counts as reading if less than this percentage of its bytes is written.
@@ -70,13 +67,6 @@ pub(super) struct Sample {
     pub(super) is_pending: bool,
     /// Some of it was other work than write-back from memory, which needs no more than the rate of the commits.
     pub(super) wants_more: bool,
-}
-
-impl Sample {
-    /// Returns whether the background has written more than a checkpoint.
-    fn is_writing_back(&self) -> bool {
-        self.throughput.percent(SUSPECT_PERCENT).written_bytes() > self.foreground.written_bytes()
-    }
 }
 
 /// A rate at which commits stalled.
@@ -125,8 +115,6 @@ pub(super) struct Estimator {
     saturated_at: Instant,
     /// Until then the capacity is a measured limit, rather than a lower bound.
     measured_until: Instant,
-    /// Until then a probe offers only more reads, because the limit on writes has repeated itself twice.
-    writes_settled_until: Instant,
     /// The throughput of the previous sample.
     previous: Load,
     /// The number of consecutive samples with stalls at a constant rate of write operations.
@@ -150,7 +138,6 @@ impl Estimator {
             saturation: Load::default(),
             saturated_at: Instant::ZERO,
             measured_until: Instant::ZERO,
-            writes_settled_until: Instant::ZERO,
             previous: Load::default(),
             constant_samples: 0,
             operations_limit: None,
@@ -172,8 +159,7 @@ impl Estimator {
         if self.phase == Phase::Probing {
             // A probe for reads that have their own limit never ends. Bursts of writes must not use it.
             let probe = self.capacity.percent(PROBE_PERCENT);
-            let probes_writes = self.writing_samples >= STARVED_SAMPLES_MIN && now >= self.writes_settled_until;
-            let writes = if probes_writes { probe } else { budget };
+            let writes = if self.writing_samples >= STARVED_SAMPLES_MIN { probe } else { budget };
             budget = Load([writes.written_bytes(), writes.write_operations(), probe.bytes(), probe.operations()]);
         }
 
@@ -215,7 +201,9 @@ impl Estimator {
         self.stalled_foreground = if sample.is_stalled { peak } else { Load::default() };
 
         // A checkpoint alone does not use the budget.
-        let has_demand = sample.is_pending && (sample.wants_more || sample.is_writing_back());
+        let is_writing_back =
+            sample.throughput.percent(SUSPECT_PERCENT).written_bytes() > sample.foreground.written_bytes();
+        let has_demand = sample.is_pending && (sample.wants_more || is_writing_back);
         let offered = self.budget(now, self.stalled_foreground);
 
         // Commits that reach their paced rate were offered no more. A lower capacity would slow them again, without end.
@@ -243,11 +231,6 @@ impl Estimator {
                 if now < self.saturated_at + length && !is_disproved {
                     return;
                 }
-
-                // Stalls below the limit suggest that it was noise, however often it was measured.
-                if is_disproved || sample.is_stalled {
-                    self.writes_settled_until = now;
-                }
             }
             Phase::Steady | Phase::Probing => {}
         }
@@ -272,7 +255,7 @@ impl Estimator {
             return false;
         }
 
-        // Spaced commits use less than the limit. If any stall could lower it, noise would do so again and again.
+        // Spaced commits use less than the limit. If stalls could lower it, noise would do so again and again.
         let known = self.operations_limit.map_or(0, |limit| limit.rate);
         let highest = self.capacity.write_operations().max(known).max(lasting);
         let is_constant = CONSTANT_PERCENT.contains(&(rate * 100 / self.previous.write_operations().max(1)));
@@ -282,15 +265,7 @@ impl Estimator {
         self.constant_samples += u64::from(sample.is_stalled);
 
         let samples_min = if self.operations_limit.is_some() { 1 } else { CONSTANT_SAMPLES_MIN };
-        let percent = rate * 100 / highest;
-        if self.constant_samples > 1
-            && sample.is_writing_back()
-            && !sample.wants_more
-            && (COSTLY_COMMITS_PERCENT..*SAME_PERCENT.start()).contains(&percent)
-        {
-            self.operations_limit = Some(Limit { rate, found_at: now });
-        }
-        if !sample.is_stalled || !SAME_PERCENT.contains(&percent) {
+        if !sample.is_stalled || !SAME_PERCENT.contains(&(rate * 100 / highest)) {
             return false;
         }
         if self.constant_samples < samples_min {
@@ -312,11 +287,6 @@ impl Estimator {
         let is_confirmed = has_same_writes
             || has_same_total
             || (self.is_measured(now) && is_same(throughput.bytes(), self.capacity.bytes()));
-
-        let was_confirmed = self.is_measured(now + SHORT_PAUSE + SHORT_PAUSE);
-        if has_same_writes && was_confirmed {
-            self.writes_settled_until = now + LONG_PAUSE;
-        }
 
         // The lower of two such rates includes less of a burst.
         let throughput =

@@ -130,27 +130,6 @@ fn write_back_from_memory_does_not_use_the_rate_of_a_burst() {
     }
 }
 
-#[test]
-fn stalls_beside_write_back_lower_the_limit_on_operations_within_bounds() {
-    let mut estimator = Estimator::new(DiskLimits::default());
-    stall(&mut estimator, 0..12, Load::writes(15 * MIB, 800), 0);
-
-    let now = Instant(12_000_000);
-    for (written, operations, expected) in [(15, 580, 800), (30, 580, 580), (30, 300, 580)] {
-        let sample = Sample {
-            throughput: Load::writes(written * MIB, operations),
-            foreground: Load::writes(15 * MIB, operations - 100),
-            commit_bytes_max: 0,
-            is_stalled: true,
-            is_pending: false,
-            wants_more: false,
-        };
-        estimator.handle_sample(now, sample);
-        estimator.handle_sample(now, sample);
-        assert_eq!(estimator.known_limit(now).write_operations(), expected);
-    }
-}
-
 fn commit(scheduler: &mut Scheduler, sequence: u64, from_us: u64, to_us: u64) {
     scheduler.handle_commits(Instant(from_us), sequence, sequence * 125_000);
     scheduler.handle_progress(Instant(to_us), JournalWatermarks { written: sequence, durable: sequence });
