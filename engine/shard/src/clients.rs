@@ -125,7 +125,7 @@ pub(crate) struct ClientInfo {
     address: String,
     listener: ListenerId,
     /// UTF-8.
-    client_id: SmallVec<[u8; 48]>,
+    client_id: SmallVec<[u8; 64]>,
     /// Name and version from ApiVersions (KIP-511).
     software: (String, String),
     /// The id of its metrics subscription (KIP-714).
