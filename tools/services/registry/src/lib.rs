@@ -18,6 +18,7 @@ mod store;
 mod subject;
 mod topic;
 
+use std::sync::atomic::{AtomicI32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant, SystemTime};
 
@@ -56,6 +57,8 @@ const INFO: ServiceInfo = ServiceInfo {
 #[derive(Debug, Default)]
 pub struct Registry {
     replica: Replica,
+    /// The leader epoch in which the replica was last known to be a prefix of the topic.
+    leader_epoch: AtomicI32,
     /// Held from a request's first append to its end, so that only different nodes compete for an offset.
     writer: Mutex<Writer>,
     /// Each request that is retrying holds a clone.
@@ -166,7 +169,7 @@ impl Registry {
                     operation.handle_failure();
                     return Err(reason);
                 }
-                Step::FindEnd => topic.find_end().map(|end| operation.handle_end(unix_time(), replica, end)),
+                Step::FindEnd => self.find_end(topic).map(|end| operation.handle_end(unix_time(), replica, end)),
                 Step::Fetch(from) => topic.fetch(from).map(|page| operation.handle_page(unix_time(), replica, &page)),
                 Step::CreateTopic => topic.create().and(Err(Failure::Transient("it is being created".to_owned()))),
                 Step::Append(at, records) => {
@@ -191,6 +194,19 @@ impl Registry {
                 }
             }
         }
+    }
+
+    /// Returns the end of the topic. Empties the replica if a fail-back or an unclean election has removed records that
+    /// it has applied, since their ids may belong to other schemas by now (KIP-320).
+    fn find_end(&self, topic: &mut Topic<'_>) -> Result<Option<Position>, Failure> {
+        let Some(end) = topic.find_end()? else { return Ok(None) };
+        let known = self.leader_epoch.load(Ordering::Acquire);
+        if topic.leader_epoch > known && self.replica.is_beyond(Position { offset: topic.end_of_epoch(known)?, ..end })
+        {
+            self.replica.clear();
+        }
+        self.leader_epoch.store(topic.leader_epoch, Ordering::Release);
+        Ok(Some(end))
     }
 
     fn lock_writer(&self) -> MutexGuard<'_, Writer> {

@@ -181,7 +181,7 @@ impl Replica {
         self.publish_size(&loaded.store);
     }
 
-    fn clear(&self) {
+    pub(crate) fn clear(&self) {
         if self.read().position.is_some() {
             *self.write() = Loaded::default();
             self.publish_size(&Store::default());

@@ -16,6 +16,9 @@ use corelog_wire::api::fetch::FetchResponse;
 use corelog_wire::api::incremental_alter_configs::SET_OPERATION;
 use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP};
 use corelog_wire::api::metadata::{MetadataRequest, MetadataRequestTopic, MetadataResponse};
+use corelog_wire::api::offset_for_leader_epoch::{
+    OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse, OffsetForLeaderPartition, OffsetForLeaderTopic,
+};
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::decoder::DecodeError;
@@ -103,11 +106,12 @@ pub(crate) struct Topic<'a> {
     pub(crate) deadline: Instant,
     /// Set by [`Self::find_end`].
     leader: Target,
+    pub(crate) leader_epoch: i32,
 }
 
 impl<'a> Topic<'a> {
     pub(crate) fn new(driver: &'a mut Driver, deadline: Instant) -> Self {
-        Self { driver, deadline, leader: Target::Any }
+        Self { driver, deadline, leader: Target::Any, leader_epoch: -1 }
     }
 
     fn call(&mut self, call: Call) -> Result<Response> {
@@ -141,9 +145,24 @@ impl<'a> Topic<'a> {
             return Err(Failure::Fatal(Code::Store.with(format_args!("The topic {TOPIC} must have one partition."))));
         };
         self.leader = Target::Broker(partition.leader.ok_or_else(|| Failure::transient("it has no leader"))?);
+        self.leader_epoch = partition.leader_epoch;
 
         // Unlike Fetch, ListOffsets fails while a new leader's high watermark may be behind (KIP-207).
         self.list_offset(Position { topic: topic.id, offset: LATEST_TIMESTAMP }).map(Some)
+    }
+
+    /// Returns the offset after the records of `leader_epoch` and earlier ones.
+    pub(crate) fn end_of_epoch(&mut self, leader_epoch: i32) -> Result<i64> {
+        let partitions =
+            [OffsetForLeaderPartition { partition: 0, current_leader_epoch: self.leader_epoch, leader_epoch }];
+        let call = Call::new(ApiKey::OffsetForLeaderEpoch, move |header| {
+            let topics = [OffsetForLeaderTopic { topic: TOPIC, partitions: (&partitions).into() }];
+            encode_request(header, &OffsetForLeaderEpochRequest { replica_id: -1, topics: (&topics).into() })
+        });
+        let response = self.call(call.to(self.leader.clone()))?;
+        let topics = response.decode::<OffsetForLeaderEpochResponse<'_>>()?.topics;
+        let found = only(topics.iter().flat_map(|topic| topic.partitions))?;
+        if found.error_code.is_none() { Ok(found.end_offset) } else { Err(Failure::of_code(found.error_code, "Read")) }
     }
 
     /// Replaces the sentinel in `position` with its offset.
