@@ -49,6 +49,7 @@ const LIMITS: Limits = Limits {
     keep_alive_max: 0,
 };
 
+const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 const INDEX: &str = "Corelog: /metrics, /healthz, /readyz, /in-sync, /safe-to-stop\n";
 
 /// An error from [`AdminServer::start`].
@@ -103,17 +104,29 @@ impl AdminServer {
         let load = Arc::new(LoadHistory::default());
         let history = Arc::clone(&load);
         let thread = ServerThread::spawn("admin", runtime, listener, |listener| {
-            let router = TowerToHyperService::new(router(collector, console, history)?);
-            let handler: Handler = Arc::new(move |request| {
-                let response = router.call(request);
-                Box::pin(async move {
-                    let Ok(response) = response.await;
-                    response
-                })
-            });
+            let handler = handler(router(collector, console, history)?);
             Ok(connections::accept_loop(listener, LIMITS, tls, handler, connections::OpenConnections::default()))
         })?;
         Ok(Self { address, load, _thread: thread })
+    }
+
+    /// Serves only `/healthz` and `/metrics`, for a process without a broker. `encode` returns the metrics as text.
+    ///
+    /// # Errors
+    /// As for [`Self::start`].
+    pub fn start_for_tool(
+        address: SocketAddr,
+        encode: Arc<dyn Fn() -> String + Send + Sync>,
+    ) -> Result<Self, AdminError> {
+        let listener = Listener::bind(address)?;
+        let address = listener.address();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let metrics = move || std::future::ready(([(header::CONTENT_TYPE, TEXT_FORMAT)], encode()));
+        let handler = handler(Router::new().route("/healthz", get("ok\n")).route("/metrics", get(metrics)));
+        let thread = ServerThread::spawn("admin", runtime, listener, |listener| {
+            Ok(connections::accept_loop(listener, LIMITS, None, handler, connections::OpenConnections::default()))
+        })?;
+        Ok(Self { address, load: Arc::default(), _thread: thread })
     }
 
     /// Returns the bound address.
@@ -125,6 +138,17 @@ impl AdminServer {
     pub(crate) fn load(&self) -> Arc<dyn LoadSource> {
         self.load.clone()
     }
+}
+
+fn handler(router: Router) -> Handler {
+    let router = TowerToHyperService::new(router);
+    Arc::new(move |request| {
+        let response = router.call(request);
+        Box::pin(async move {
+            let Ok(response) = response.await;
+            response
+        })
+    })
 }
 
 fn router(
@@ -161,7 +185,7 @@ async fn metrics(State(scraper): State<Arc<Mutex<Scraper>>>, headers: HeaderMap)
     let content_type =
         match headers.get_all(header::ACCEPT).iter().any(|value| value.to_str().is_ok_and(is_open_metrics)) {
             true => "application/openmetrics-text; version=1.0.0; charset=utf-8",
-            false => "text/plain; version=0.0.4; charset=utf-8",
+            false => TEXT_FORMAT,
         };
     ([(header::CONTENT_TYPE, content_type)], scrape(&scraper).await.encode())
 }

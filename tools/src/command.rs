@@ -12,7 +12,7 @@ pub(crate) mod dump;
 pub(crate) mod export;
 pub(crate) mod group;
 pub(crate) mod man;
-pub(crate) mod migrate;
+pub(crate) mod mirror;
 pub(crate) mod produce;
 pub(crate) mod profile;
 pub(crate) mod quota;

@@ -61,14 +61,14 @@ const NEEDS: &[(&str, Needs)] = &[
     ("user", &[(CLUSTER, "Alter")]),
 ];
 
-/// The needs of `corelog migrate` in the cluster that it reads.
+/// The needs of `corelog mirror` and `migrate` in the cluster that it reads.
 pub(crate) const MIGRATION_SOURCE: Needs = &[
     (CLUSTER, "Describe and DescribeConfigs"),
     (TOPIC, "Read and DescribeConfigs"),
     (GROUP, "Describe and DescribeConfigs"),
 ];
 
-/// The needs of `corelog migrate` in the cluster that it fills.
+/// The needs of `corelog mirror` and `migrate` in the cluster that it fills.
 pub(crate) const MIGRATION_TARGET: Needs = &[
     (CLUSTER, "Alter, AlterConfigs and ClusterAction"),
     (TOPIC, "Create, Read, Write, Delete, Alter and AlterConfigs"),
@@ -165,7 +165,7 @@ mod tests {
     #[test]
     fn every_client_command_has_needs() {
         // These use two clusters, a registry, other commands, or no connection.
-        let exempt = ["migrate", "schema", "support-bundle", "profile"];
+        let exempt = ["migrate", "mirror", "schema", "support-bundle", "profile"];
         for command in crate::Cli::command().get_subcommands() {
             let name = command.get_name();
             let is_client = command.get_arguments().any(|argument| argument.get_id() == "bootstrap");

@@ -86,7 +86,9 @@ enum Command {
     /// Check the cluster's health, move replicas and leaders, and remove nodes
     Cluster(command::cluster::Cluster),
     /// Copy a live Kafka cluster into Corelog, with identical offsets
-    Migrate(Box<command::migrate::Migrate>),
+    Migrate(Box<command::mirror::Migrate>),
+    /// Keep a standby of another cluster, fail over to it, and fail back
+    Mirror(Box<command::mirror::Mirror>),
     /// Rebuild tiered topics from their object store
     Restore(command::restore::Restore),
     /// Produce lines of text to a topic
@@ -126,6 +128,7 @@ impl Command {
             Self::Schema(schema) => schema.run(),
             Self::Cluster(cluster) => cluster.run(),
             Self::Migrate(migrate) => migrate.run(),
+            Self::Mirror(mirror) => mirror.run(),
             Self::Restore(restore) => restore.run(),
             Self::Bench(bench) => bench.run(),
             Self::Profile(profile) => profile.run(),

@@ -98,6 +98,7 @@ pub mod ids;
 pub mod limits;
 pub mod lossy;
 pub mod message;
+pub mod mirror;
 pub mod partitioner;
 pub mod primitives;
 pub mod record_batch;

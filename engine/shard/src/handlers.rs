@@ -276,14 +276,16 @@ handlers! {
     AlterClientQuotas => configs::alter_client_quotas [cluster AlterConfigs], routing: Routing::MetadataShard,
         contents: Contents::Bulk;
     AlterConfigs => configs::alter_configs
-        [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster, Read Topic, Write Topic, Alter Cluster],
+        [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster, Read Topic, Write Topic, Alter Cluster,
+         ClusterAction Cluster],
         routing: Routing::MetadataShard, contents: Contents::Bulk;
     DescribeClientQuotas => configs::describe_client_quotas [cluster DescribeConfigs], has_large_response: true;
     DescribeConfigs => configs::describe_configs
         [DescribeConfigs Topic, DescribeConfigs Group, DescribeConfigs Cluster], has_large_response: true,
         contents: Contents::Bulk;
     IncrementalAlterConfigs => configs::incremental_alter_configs
-        [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster, Read Topic, Write Topic, Alter Cluster],
+        [AlterConfigs Topic, AlterConfigs Group, AlterConfigs Cluster, Read Topic, Write Topic, Alter Cluster,
+         ClusterAction Cluster],
         routing: Routing::MetadataShard, contents: Contents::Bulk;
     ListConfigResources => configs::list_config_resources [cluster DescribeConfigs], has_large_response: true;
     ConsumerGroupDescribe => groups::group_describe [Describe Group, Describe Topic], has_large_response: true,

@@ -267,7 +267,7 @@ impl Compactor {
         let (page, next) = cx.partitions.page_mut(scan.next, PARTITIONS_PER_POLL);
         for partition in page {
             if !partition.config.cleanup_policy.compact
-                || partition.config.is_migrating
+                || partition.config.is_failing_back()
                 || partition.compaction.is_paused
             {
                 continue;

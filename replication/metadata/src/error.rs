@@ -29,6 +29,10 @@ pub enum ApplyError {
     EpochExhausted(TopicId, PartitionIndex),
     #[error("Cannot change the assignment of partition {0}: {1}.")]
     InvalidReassignment(PartitionIndex, &'static str),
+    #[error("The mirror epoch must be above {0}.")]
+    StaleMirrorEpoch(u32),
+    #[error("Cannot truncate partition {0}, because the object store has its later records.")]
+    TruncatesRemoteLog(PartitionIndex),
     #[error("Malformed metadata: {0}")]
     Malformed(&'static str),
 }

@@ -13,6 +13,8 @@ pub enum Feature {
     ShareStateOwners,
     /// The calls that repair batches, the `Unrepaired` fact and the `ReplicaRepaired` record.
     BatchRepair,
+    /// Mirror epochs above 0, and the `TruncateLogs` record.
+    MirrorEpochs,
 }
 
 impl Feature {
@@ -20,7 +22,11 @@ impl Feature {
     #[must_use]
     pub fn peer_version(self) -> u16 {
         match self {
-            Self::LogRecovery | Self::TypedMetadata | Self::ShareStateOwners | Self::BatchRepair => 5,
+            Self::LogRecovery
+            | Self::TypedMetadata
+            | Self::ShareStateOwners
+            | Self::BatchRepair
+            | Self::MirrorEpochs => 5,
         }
     }
 }

@@ -325,6 +325,12 @@ impl<'a> Transition<'a> {
         self.bump_leader_epoch();
     }
 
+    /// Starts a leader epoch whose log begins with only the records below `end`.
+    pub(crate) fn truncate(&mut self, end: i64) {
+        self.bump_leader_epoch();
+        self.new.recovery.add_truncation(LeaderEpoch(self.old.leader_epoch.0.saturating_add(1)), end);
+    }
+
     /// Clears the ELR, unless it holds the only candidates.
     pub(crate) fn clear_elr(&mut self) {
         if !self.new.isr.is_empty() {

@@ -222,6 +222,14 @@ encoded! {
             /// The partition.
             partition: PartitionIndex,
         } = (34, 1),
+        /// Starts a leader epoch in which every replica [truncates](crate::RecoveryState::truncations) its log, even below the
+        /// high watermark. Requires [`crate::Feature::MirrorEpochs`].
+        TruncateLogs {
+            /// The topic.
+            topic_id: TopicId,
+            /// The highest log end offset of each partition, by index.
+            ends: Vec<i64>,
+        } = (37, 1),
         /// Sets the cluster-wide `min.insync.replicas` unless it is set. As in Kafka, static values then have no effect,
         /// because all nodes must use the same minimum.
         DefaultMinIsr(count: u32) = (21, 1),

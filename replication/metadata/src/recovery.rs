@@ -9,6 +9,9 @@ use alloc::vec::Vec;
 use crate::codec::encoded;
 use crate::ids::{BrokerId, DirectoryId, LeaderEpoch, PartitionIndex, TopicId};
 
+/// A replica that has missed more truncations than this counts as [ahead](RecoveryState::ahead).
+const TRUNCATIONS_MAX: usize = 8;
+
 encoded! {
     /// The extent of a replica's log.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -69,6 +72,9 @@ encoded! {
         pub logs: Vec<(BrokerId, LogRange)>,
         /// While there is no leader, the data directories that held candidates and that their brokers have started without.
         pub missing_directories: Vec<(BrokerId, DirectoryId)>,
+        /// The truncations of fail-backs, ascending in both fields. A replica that was down may have missed several.
+        /// From each offset on, the records from before that epoch are void.
+        pub truncations: Vec<(LeaderEpoch, i64)>,
     }
 }
 
@@ -77,6 +83,20 @@ impl RecoveryState {
     #[must_use]
     pub fn log(&self, broker: BrokerId) -> Option<LogRange> {
         self.logs.iter().find(|(id, _)| *id == broker).map(|(_, log)| *log)
+    }
+
+    /// Returns the offset beyond which a log is void if its last record has `last_epoch`.
+    #[must_use]
+    pub fn truncation_after(&self, last_epoch: LeaderEpoch) -> Option<i64> {
+        self.truncations.iter().find(|(epoch, _)| last_epoch < *epoch).map(|(_, end)| *end)
+    }
+
+    pub(crate) fn add_truncation(&mut self, epoch: LeaderEpoch, end: i64) {
+        self.truncations.retain(|(_, earlier_end)| *earlier_end < end);
+        if self.truncations.len() == TRUNCATIONS_MAX {
+            self.truncations.remove(0);
+        }
+        self.truncations.push((epoch, end));
     }
 
     fn log_or_empty(&self, broker: BrokerId) -> LogRange {

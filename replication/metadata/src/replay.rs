@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 use core::borrow::Borrow;
 
 use corelog_wire::acl::AclBinding;
+use corelog_wire::mirror::{self, MirrorState};
 
 use crate::broker::{BrokerImage, NodeImage};
 use crate::credentials::CredentialsUndo;
@@ -243,6 +244,7 @@ impl MetadataImage {
                 }
                 self.update_partition(*topic_id, *partition, undo, |it| it.end_repair(*broker_id))
             }
+            MetadataRecord::TruncateLogs { topic_id, ends } => self.truncate_logs(*topic_id, ends, undo),
             MetadataRecord::RaiseLeaderEpochs { broker_id } => {
                 self.update_partitions(undo, |it| it.leader == Some(*broker_id), |_, it| it.bump_leader_epoch())
             }
@@ -353,8 +355,33 @@ impl MetadataImage {
     ) -> Result<(), ApplyError> {
         check_key(key)?;
         let min_isr = self.min_isr_of(id)?;
-        set_or_remove(&mut self.topic_mut(id, undo)?.configs, key, value);
+        let configs = &mut self.topic_mut(id, undo)?.configs;
+
+        // Of concurrent changes, only one applies. Epochs are 0 as long as any node lacks this rule.
+        if key == mirror::STATE_CONFIG
+            && let Some(old) = configs.get(key).and_then(|text| MirrorState::parse(text))
+            && let Some(new) = value.as_deref().and_then(MirrorState::parse)
+            && old.epoch > 0
+            && new.epoch <= old.epoch
+        {
+            return Err(ApplyError::StaleMirrorEpoch(old.epoch));
+        }
+
+        set_or_remove(configs, key, value);
         self.min_isr_changed(id, min_isr, undo)
+    }
+
+    fn truncate_logs(&mut self, id: TopicId, ends: &[i64], undo: &mut UndoLog) -> Result<(), ApplyError> {
+        for (index, &end) in (0..).map(PartitionIndex).zip(ends) {
+            if end < 0 {
+                return Err(ApplyError::Malformed("an offset is negative"));
+            }
+            if self.remote_logs.get(&(id, index)).is_some_and(|remote| remote.end() > end) {
+                return Err(ApplyError::TruncatesRemoteLog(index));
+            }
+            self.update_partition(id, index, undo, |it| it.truncate(end))?;
+        }
+        Ok(())
     }
 
     fn set_broker_config(&mut self, key: &str, value: Option<String>, undo: &mut UndoLog) -> Result<(), ApplyError> {

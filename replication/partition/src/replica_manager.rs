@@ -29,6 +29,7 @@ use corelog_storage::{LogEvents, LogStore, PartitionId, ReadOwner, ReleasedLog, 
 use corelog_tiering::{Tiering, must_restore};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
+use corelog_wire::mirror::Phase;
 
 use crate::context::{LeaderShard, ReplicaContext};
 use crate::fetcher::Fetchers;
@@ -569,6 +570,9 @@ impl Replicas {
         if is_incomplete {
             return;
         }
+        if self.discard_void_records(cx, id, partition) {
+            return;
+        }
 
         if partition.leader == Some(node) {
             if must_restore(cx.logs.partition(id)) {
@@ -588,6 +592,39 @@ impl Replicas {
         if let Some(following) = self.table.following_mut(id) {
             following.is_adding = partition.adding.contains(&node);
         }
+    }
+
+    /// Returns whether a log has records that a fail-back has voided. If so, takes it offline and starts truncating it.
+    fn discard_void_records(
+        &mut self,
+        cx: &mut ReplicaContext<'_>,
+        id: PartitionId,
+        partition: &PartitionAssignment,
+    ) -> bool {
+        let log = cx.logs.partition(id);
+        let end = match log.epochs().latest() {
+            Some(last_epoch) => partition.recovery.truncation_after(last_epoch),
+            // An emptied log has no epoch that tells its age. It is old unless the topic has been copied to since.
+            None if log.config().is_migrating && log.config().mirror_phase == Phase::Truncating => {
+                partition.recovery.truncations.last().map(|(_, end)| *end)
+            }
+            None => None,
+        };
+        let Some(end) = end.map(Offset).filter(|end| *end < log.log_end()) else { return false };
+
+        let message = format!("truncating {}-{} from {} to {end}: fail-back", log.topic(), log.index(), log.log_end());
+        self.table.take_offline(cx.logs, id);
+        if cx.logs.is_stopping() {
+            return true;
+        }
+
+        cx.log(LogLevel::Info, message);
+        self.start_polling();
+        self.table.set_resume_offset(id, None);
+        if end == Offset(0) || cx.logs.truncate(id, end, cx.actions) == Err(TruncateError::BelowLogStart) {
+            cx.logs.reset(id, end, cx.actions).expect("no other change is in progress");
+        }
+        true
     }
 
     /// Gives no role to the placeholder of a replica that needs an offline log directory. If the partition has other

@@ -184,6 +184,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanizePercentage }} of the writes to {{ $labels.topic }} fail."
+      - alert: CorelogMirrorLagging
+        expr: max by (job) (corelog_mirror_lag_seconds{job=~"corelog.*"}) > 60
+        for: 5m
+        labels: { severity: critical }
+        annotations:
+          summary: "A fail-over to the standby of {{ $labels.job }} would lose {{ $value | humanizeDuration }} of records."
+      - alert: CorelogMirrorIncomplete
+        expr: |-
+          max by (job) (corelog_mirror_problems{job=~"corelog.*"}) > 0
+          or max by (job) (corelog_mirror_sync_age_seconds{job=~"corelog.*"}) > 120
+          or sum by (job) (increase(corelog_mirror_missed_offsets_total{job=~"corelog.*"}[1h])) > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.job }} does not copy everything from its source."
       - alert: CorelogHangingTransaction
         expr: sum by (job) (kafka_server_replicamanager_partitionswithlatetransactionscount{job=~"corelog.*"}) > 0
         for: 10m

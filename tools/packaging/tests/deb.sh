@@ -107,7 +107,7 @@ expect "$(inside zcat /usr/share/man/man1/corelog-start.1.gz)" "*peer*secret*fil
 # shellcheck disable=SC2016 # The inner shell expands it.
 expect "$(inside bash -c '. /usr/share/bash-completion/completions/corelog
     COMP_WORDS=(corelog top) COMP_CWORD=1; _corelog corelog top corelog; echo "${COMPREPLY[*]}"')" topic
-expect "$(inside systemd-analyze verify --man=no corelog.service 2>&1)" ""
+expect "$(inside systemd-analyze verify --man=no corelog.service corelog-mirror.service 2>&1)" ""
 # The threshold is an exposure of 1.5 out of 10.
 inside systemd-analyze security --threshold=15 corelog.service | tail -1
 

@@ -79,7 +79,7 @@ impl Cluster {
         writing.join().unwrap();
 
         // A slow commit causes no notice. Benchmarks and migrations take long by design.
-        if !matches!(arguments.first(), Some(&"bench" | &"migrate")) {
+        if !matches!(arguments.first(), Some(&"bench" | &"migrate" | &"mirror")) {
             report_if_stalled(format_args!("corelog {}", arguments.join(" ")), start);
         }
         let err = take_stall_notices(&text(&output.stderr));

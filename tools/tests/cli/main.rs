@@ -23,6 +23,7 @@ mod health;
 mod listeners;
 mod logging;
 mod migrate;
+mod mirror;
 mod monitoring;
 mod multi_node;
 mod outages;

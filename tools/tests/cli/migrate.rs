@@ -10,7 +10,7 @@ use corelog_harness::wait_until;
 use corelog_wire::api_key::ApiKey;
 
 /// Kills the process on drop.
-struct Running(std::process::Child);
+pub(crate) struct Running(pub(crate) std::process::Child);
 
 impl Drop for Running {
     fn drop(&mut self) {
@@ -22,13 +22,13 @@ fn migrate(source: &Cluster, target: &Cluster, options: &str) -> CommandOutput {
     target.run(&words(&format!("migrate --from {} {options}", source.bootstrap)))
 }
 
-fn produce(cluster: &Cluster, topic: &str, numbers: std::ops::Range<u32>) {
+pub(crate) fn produce(cluster: &Cluster, topic: &str, numbers: std::ops::Range<u32>) {
     let lines: String = numbers.map(|number| format!("{number}\n")).collect();
     let result = cluster.run_with(&["produce", topic], lines.as_bytes());
     assert_eq!(result.status, 0, "{}", result.err);
 }
 
-fn records(cluster: &Cluster, topic: &str) -> Vec<String> {
+pub(crate) fn records(cluster: &Cluster, topic: &str) -> Vec<String> {
     let read = cluster.run(&["consume", topic, "--exit", "--format", "%p %o %T %s\n"]);
     let mut lines: Vec<_> = read.out.lines().map(str::to_owned).collect();
     lines.sort();
@@ -36,13 +36,13 @@ fn records(cluster: &Cluster, topic: &str) -> Vec<String> {
 }
 
 /// Returns the topic, partition and offset of each committed offset.
-fn offsets(cluster: &Cluster, group: &str) -> Vec<String> {
+pub(crate) fn offsets(cluster: &Cluster, group: &str) -> Vec<String> {
     let out = cluster.run(&["group", "describe", group]).out;
     let rows = out.lines().map(|line| line.split('\t').take(3).collect::<Vec<_>>());
     rows.filter(|row| row.len() == 3 && row[2].parse::<u64>().is_ok()).map(|row| row.join(" ")).collect()
 }
 
-fn commit(cluster: &Cluster, group: &str, topic: &str, offset: u32) {
+pub(crate) fn commit(cluster: &Cluster, group: &str, topic: &str, offset: u32) {
     cluster.run_ok(&words(&format!("group reset-offsets {group} --topic {topic} --to {offset} --execute")));
 }
 

@@ -304,6 +304,8 @@ fn dashboard_and_alerts_work_in_prometheus() {
     let mut queries = [dashboard_queries(), selectors(&rules)].concat();
     // These nodes use neither TLS nor OAuth. tests/clients/suites/credentials.rs compares those names with the rules.
     queries.retain(|query| !query.starts_with("corelog_tls_") && !query.starts_with("corelog_jwks_"));
+    // No mirror runs. The tests in mirror.rs read those series.
+    queries.retain(|query| !query.starts_with("corelog_mirror_"));
     // No node is demoted or corrupt. The cluster tests in healing.rs and repair/batches.rs read those series.
     queries.retain(|query| {
         !query.starts_with("corelog_broker_demoted") && !query.starts_with("corelog_unrepaired_offsets")

@@ -1,8 +1,9 @@
-//! A broker behind a proxy, with which a test orders the requests of a command against other events.
+//! A broker behind a proxy, with which a test orders the requests of a command against other events, or delays them.
 
 use std::io::{Read, Write};
-use std::net::{Shutdown, TcpListener, TcpStream};
-use std::sync::{Arc, OnceLock};
+use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
+use std::sync::{Arc, OnceLock, mpsc};
+use std::time::{Duration, Instant};
 
 use corelog_wire::api_key::ApiKey;
 
@@ -74,4 +75,36 @@ fn read_frame(client: &mut TcpStream) -> std::io::Result<Vec<u8>> {
     frame.resize(4 + u32::from_be_bytes(length) as usize, 0);
     client.read_exact(&mut frame[4..])?;
     Ok(frame)
+}
+
+/// Starts a proxy of `broker` that delays each direction by `one_way`, and returns its address.
+pub(crate) fn delay(broker: SocketAddr, one_way: Duration) -> SocketAddr {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    std::thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let Ok(broker) = TcpStream::connect(broker) else { continue };
+            pass_delayed(client.try_clone().unwrap(), broker.try_clone().unwrap(), one_way);
+            pass_delayed(broker, client, one_way);
+        }
+    });
+    address
+}
+
+fn pass_delayed(mut from: TcpStream, mut to: TcpStream, delay: Duration) {
+    let (sender, receiver) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut buffer = vec![0; 64 << 10];
+        while let Ok(count @ 1..) = from.read(&mut buffer) {
+            let _ = sender.send((Instant::now() + delay, buffer[..count].to_vec()));
+        }
+    });
+    std::thread::spawn(move || {
+        let _ = to.set_nodelay(true);
+        for (due_at, bytes) in receiver {
+            std::thread::sleep(due_at.saturating_duration_since(Instant::now()));
+            let _ = to.write_all(&bytes);
+        }
+        let _ = to.shutdown(Shutdown::Both);
+    });
 }

@@ -168,6 +168,22 @@ fn a_migration_keeps_the_ids() {
     assert_eq!(target.json(&["topic", "describe", "_schemas"])[0]["configs"]["corelog.conditional.produce"], "true");
 }
 
+#[test]
+fn a_fail_back_replaces_diverged_schemas() {
+    let brokers = [options().start(), options().start()];
+    let [east, west] = brokers.each_ref().map(|broker| client(broker.bootstrap()));
+    let [former, primary] = brokers.each_ref().map(Registry::of);
+    former.register("s", "common", 200);
+    run(&west, &format!("mirror --from {} --verify", east.bootstrap));
+    run(&west, "mirror --fail-over");
+    assert_eq!(former.register("s", "diverged", 200)["id"], primary.register("s", "new", 200)["id"]);
+
+    for mode in ["--fail-back", "--verify"] {
+        run(&east, &format!("mirror --from {} {mode}", west.bootstrap));
+    }
+    assert_eq!(former.get("/subjects/s/versions/2"), primary.get("/subjects/s/versions/2"));
+}
+
 /// Stops the writers even if the test fails.
 struct SetOnDrop<'a>(&'a AtomicBool);
 

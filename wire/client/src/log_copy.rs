@@ -8,6 +8,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use corelog_wire::api::describe_producers::{
+    DescribeProducersRequest, DescribeProducersResponse, ProducerState, TopicRequest,
+};
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
 use corelog_wire::api::list_offsets::{
     ListOffsetsPartition, ListOffsetsRequest, ListOffsetsResponse, ListOffsetsTopic,
@@ -18,6 +21,7 @@ use corelog_wire::decoder::DecodeError;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 use corelog_wire::ids::TopicId;
+use corelog_wire::mirror::EARLIEST_UNCOMPACTED_TIMESTAMP;
 use corelog_wire::record_batch::import::{ACKS_IMPORT, ImportHeader, prepare};
 use corelog_wire::record_batch::{ControlRecord, ControlType, MalformedBatch, RecordBatch, batches};
 
@@ -27,6 +31,9 @@ use crate::connection::Response;
 
 /// The time that a broker waits for an import to be replicated.
 const IMPORT_TIMEOUT_MS: i32 = 20_000;
+/// The replica ids with which ListOffsets asks the leader, or any in-sync replica.
+const CONSUMER_REPLICA_ID: i32 = -1;
+const DEBUGGING_REPLICA_ID: i32 = -2;
 
 /// A partition of one incarnation of a topic.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -79,6 +86,16 @@ fn in_order<'a, T>(
 
 /// Builds a ListOffsets request for a sentinel from [`corelog_wire::api::list_offsets`].
 pub fn list_offsets(partitions: Vec<(Partition, i64)>, read_committed: bool) -> Call {
+    list_offsets_as(CONSUMER_REPLICA_ID, partitions, read_committed)
+}
+
+/// Builds a ListOffsets request for the [`EARLIEST_UNCOMPACTED_TIMESTAMP`] of a broker's own replicas.
+pub fn list_uncompacted_offsets(partitions: &[Partition]) -> Call {
+    let partitions = partitions.iter().map(|it| (it.clone(), EARLIEST_UNCOMPACTED_TIMESTAMP)).collect();
+    list_offsets_as(DEBUGGING_REPLICA_ID, partitions, false)
+}
+
+fn list_offsets_as(replica_id: i32, partitions: Vec<(Partition, i64)>, read_committed: bool) -> Call {
     Call::new(ApiKey::ListOffsets, move |header| {
         let entry =
             |partition_index, &timestamp| ListOffsetsPartition { partition_index, timestamp, ..Default::default() };
@@ -89,7 +106,7 @@ pub fn list_offsets(partitions: Vec<(Partition, i64)>, read_committed: bool) -> 
             .collect();
         let isolation_level = read_committed.into();
         let topics = (&topics).into();
-        encode_request(header, &ListOffsetsRequest { replica_id: -1, isolation_level, topics, timeout_ms: 20_000 })
+        encode_request(header, &ListOffsetsRequest { replica_id, isolation_level, topics, timeout_ms: 20_000 })
     })
 }
 
@@ -99,6 +116,31 @@ pub fn decode_list_offsets(response: &Response, requested: &[Partition]) -> Resu
     let results = topics.iter().flat_map(|topic| {
         topic.partitions.iter().map(move |it| {
             ((topic.name, TopicId::ZERO, it.partition_index), ApiError::read(it.error_code, None).map(|()| it.offset))
+        })
+    });
+    Ok(in_order(requested, results))
+}
+
+/// Builds a DescribeProducers request.
+pub fn describe_producers(partitions: Vec<(Partition, ())>) -> Call {
+    Call::new(ApiKey::DescribeProducers, move |header| {
+        let topics = by_topic(&partitions, |index, ()| index);
+        let topics: Vec<_> = topics
+            .iter()
+            .map(|(it, indexes)| TopicRequest { name: &it.topic, partition_indexes: indexes.into() })
+            .collect();
+        encode_request(header, &DescribeProducersRequest { topics: (&topics).into() })
+    })
+}
+
+/// Decodes the response to [`describe_producers`] into the open transactions, oldest first.
+pub fn decode_open_transactions(response: &Response, requested: &[Partition]) -> Results<Vec<ProducerState>> {
+    let topics = response.decode::<DescribeProducersResponse<'_>>()?.topics;
+    let results = topics.iter().flat_map(|topic| {
+        topic.partitions.iter().map(move |it| {
+            let mut open: Vec<_> = it.active_producers.iter().filter(|it| it.current_txn_start_offset >= 0).collect();
+            open.sort_by_key(|it| it.current_txn_start_offset);
+            ((topic.name, TopicId::ZERO, it.partition_index), ApiError::read(it.error_code, None).map(|()| open))
         })
     });
     Ok(in_order(requested, results))
@@ -205,7 +247,7 @@ pub fn encode_import(header: ImportHeader, source: &[RecordBatch<'_>], leader_ep
         Vec::with_capacity(size_of::<ImportHeader>() + source.iter().map(RecordBatch::size).sum::<usize>());
     records.extend_from_slice(&header.to_bytes());
     for batch in source {
-        records.extend_from_slice(&prepare(batch, leader_epoch));
+        records.extend_from_slice(&prepare(batch, leader_epoch, header.epoch));
         records.extend_from_slice(batch.payload());
     }
     records

@@ -1,14 +1,15 @@
-//! The state of a migration, which `corelog migrate` keeps in the configs of the target's topics.
+//! The state of a mirror or migration, which `corelog mirror` keeps in the configs of the target's topics.
 
+use corelog_wire::mirror::{MirrorState, STATE_CONFIG};
 use corelog_wire::record_batch::import::{ACTIVE_CONFIG, SOURCE_CONFIG};
 
 use crate::admin::ConfigEntry;
 
 /// The topic configs that hold the state.
-pub const CONFIGS: [&str; 2] = [ACTIVE_CONFIG, SOURCE_CONFIG];
+pub const CONFIGS: [&str; 3] = [ACTIVE_CONFIG, SOURCE_CONFIG, STATE_CONFIG];
 
 /// The migration state of a topic.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MigrationState<'a> {
     /// Whether the topic accepts only imports.
     pub is_active: bool,
@@ -16,6 +17,8 @@ pub struct MigrationState<'a> {
     pub source: &'a str,
     /// The source's end offsets at the cutover, as text.
     pub cutover_ends: Option<&'a str>,
+    /// The progress of fail-overs and fail-backs.
+    pub mirror: MirrorState,
 }
 
 impl<'a> MigrationState<'a> {
@@ -27,7 +30,9 @@ impl<'a> MigrationState<'a> {
             Some((source, ends)) => (source, Some(ends)),
             None => (value(SOURCE_CONFIG), None),
         };
-        Self { is_active: value(ACTIVE_CONFIG) == "true", source, cutover_ends }
+        // Brokers accept only valid values.
+        let mirror = MirrorState::parse(value(STATE_CONFIG)).unwrap_or_default();
+        Self { is_active: value(ACTIVE_CONFIG) == "true", source, cutover_ends, mirror }
     }
 
     /// Returns the id of the source cluster.

@@ -16,6 +16,7 @@ use core::ops::Range;
 
 use corelog_wire::compression::Compression;
 use corelog_wire::limits::FRAME_BYTES_MAX_DEFAULT;
+use corelog_wire::mirror::Phase;
 use corelog_wire::record_batch::TimestampType;
 pub(super) use keys::DECOMPRESSED_RECORD_BYTES_MAX;
 pub use keys::TOPIC_KEYS;
@@ -232,6 +233,10 @@ pub struct TopicConfig {
     pub durability: Durability,
     /// `corelog.migration.active`: only imports change the log.
     pub is_migrating: bool,
+    /// The epoch in `corelog.mirror.state`, which every import must have.
+    pub mirror_epoch: u32,
+    /// The phase in `corelog.mirror.state`.
+    pub mirror_phase: Phase,
     /// [`LOST_OFFSETS_CONFIG`]: partition indexes, each with offsets that the operator has given up.
     pub lost_offsets: Vec<(i32, Range<i64>)>,
     /// Tiered storage.
@@ -243,6 +248,12 @@ pub struct TopicConfig {
 }
 
 impl TopicConfig {
+    /// Returns whether a fail-back may be about to truncate the logs. Nothing but that may change them.
+    #[must_use]
+    pub fn is_failing_back(&self) -> bool {
+        self.is_migrating && matches!(self.mirror_phase, Phase::Saving | Phase::Truncating)
+    }
+
     /// Kafka's defaults, within the given bounds.
     pub(super) fn defaults(bounds: TopicBounds) -> Self {
         let mut config = Self {
@@ -277,6 +288,8 @@ impl TopicConfig {
             trusts_producers: false,
             durability: Durability::Fsync,
             is_migrating: false,
+            mirror_epoch: 0,
+            mirror_phase: Phase::Following,
             lost_offsets: Vec::new(),
             tiering: TieringConfig::default(),
             schedule: ScheduleConfig::default(),

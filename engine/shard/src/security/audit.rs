@@ -324,6 +324,7 @@ pub(crate) fn describe(image: &MetadataImage, batch: &[MetadataRecord], record: 
         | MetadataRecord::RegisterBroker { .. }
         | MetadataRecord::ReplicasLost { .. }
         | MetadataRecord::ReportLogs { .. }
+        | MetadataRecord::TruncateLogs { .. }
         | MetadataRecord::ReplicaRepaired { .. }
         | MetadataRecord::FenceBrokers { .. }
         | MetadataRecord::UnfenceBroker { .. }

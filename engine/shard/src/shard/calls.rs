@@ -159,7 +159,9 @@ fn write_marker(env: &mut Env<'_>, log: PartitionId, marker: Marker, ticket: Cal
     let mut leader = cx.partitions.leader(log).ok_or(ErrorCode::NOT_LEADER_OR_FOLLOWER)?;
     if leader.replica().config().is_migrating {
         // A producer whose batches were refused as read-only still aborts. Its marker would take an offset of the source.
-        if leader.replica().open_transaction(marker.producer_id).is_none() {
+        // In a fail-back, the outcome of every open transaction is the one that it has in the source.
+        let replica = leader.replica();
+        if replica.open_transaction(marker.producer_id).is_none() || replica.config().is_failing_back() {
             cx.calls.respond(ticket, ErrorCode::NONE);
             return Ok(());
         }

@@ -83,7 +83,7 @@ fn released_encodings_are_unchanged() {
     corelog_harness::formats::assert_encodings_unchanged("metadata", samples);
 }
 
-fn recovery_records() -> [(&'static str, MetadataRecord); 3] {
+fn recovery_records() -> [(&'static str, MetadataRecord); 4] {
     let partition = PartitionIndex(1);
     let broker_id = BrokerId(2);
     let log = LogRange { start: 3, end: 4, last_epoch: LeaderEpoch(5), has_gaps: true, former_end: 7 };
@@ -91,6 +91,7 @@ fn recovery_records() -> [(&'static str, MetadataRecord); 3] {
     let epoch = BrokerEpoch(11);
     let ranges = vec![crate::UnrepairedRange { start: 3, end: 4, is_lost: true }];
     [
+        ("truncate logs", MetadataRecord::TruncateLogs { topic_id: TOPIC, ends: vec![3, 4] }),
         ("report logs", MetadataRecord::ReportLogs { broker_id, epoch, reports }),
         ("replica repaired", MetadataRecord::ReplicaRepaired { broker_id, epoch, topic_id: TOPIC, partition }),
         ("unrepaired", MetadataRecord::Fact(crate::Fact::Unrepaired((broker_id, (TOPIC, partition)), Some(ranges)))),

@@ -59,6 +59,11 @@ impl<'a> ReplicaHandle<'a> {
         self.log.config()
     }
 
+    /// Returns an offset from which no record has been read by a compaction, including a running or interrupted one.
+    pub fn first_uncompacted_offset(self) -> Offset {
+        self.log.active().base_offset.max(self.log.compaction().compacted_end)
+    }
+
     /// Returns the number of the log directory that holds the replica.
     pub fn log_dir(self) -> u8 {
         self.log.log_dir()

@@ -243,13 +243,13 @@ impl Log {
             _ => {}
         }
         let records = match &self.copied {
-            None => encode_import(ImportHeader { from: i64::MAX, log_start: 0 }, &[], leader_epoch),
+            None => encode_import(ImportHeader::probe(0), &[], leader_epoch),
             Some(copied) => {
                 let count = if is_empty { 0 } else { 1 + cx.random.below(BATCHES_PER_IMPORT_MAX) };
                 let remaining = self.from(copied.end.max(self.source_start));
                 let batches: Vec<_> = remaining.iter().take(count).map(|(batch, _)| view(batch)).collect();
                 let records = encode_import(
-                    ImportHeader { from: copied.end, log_start: self.source_start },
+                    ImportHeader { epoch: 0, from: copied.end, log_start: self.source_start },
                     &batches,
                     leader_epoch,
                 );
@@ -327,7 +327,8 @@ impl Log {
             }
             let source = expected.next().map(|(batch, is_aborted)| (view(batch), *is_aborted));
             let is_same = |batch: &RecordBatch<'_>| {
-                prepare(batch, found.partition_leader_epoch()) == *found.header() && batch.payload() == found.payload()
+                prepare(batch, found.partition_leader_epoch(), 0) == *found.header()
+                    && batch.payload() == found.payload()
             };
             if !source.is_some_and(|source| is_same(&source.0) && source.1 == is_aborted) {
                 return Err(format!("read {:?} instead of {source:?}", (found, is_aborted)));

@@ -1,4 +1,4 @@
-//! The topics that `corelog migrate` is copying or has cut over. The source cluster is not contacted.
+//! The topics that `corelog mirror` or `migrate` is copying or has made writable. The source cluster is not contacted.
 
 use std::collections::BTreeMap;
 
@@ -7,6 +7,7 @@ use corelog_client::admin::{self, ConfigEntry, Resource, TopicDescription};
 use corelog_client::migration::{self, MigrationState};
 use corelog_wire::api::describe_configs::TOPIC_RESOURCE;
 use corelog_wire::api::list_offsets::{EARLIEST_TIMESTAMP, LATEST_TIMESTAMP, MAX_TIMESTAMP};
+use corelog_wire::mirror::Phase;
 
 use crate::format;
 use crate::page::{Badge, Heading, Markup, PageError, PageResult, Query};
@@ -33,6 +34,17 @@ fn configs(session: &mut Session, topics: &[TopicDescription]) -> BTreeMap<Strin
 fn offset_count(topic: &TopicDescription, starts: &ByPartition<i64>, ends: &ByPartition<i64>) -> Option<i64> {
     let count = |index| Some(lookup(ends, &topic.name, index)? - lookup(starts, &topic.name, index)?);
     topic.partitions.iter().try_fold(0, |total: i64, it| Some(total.saturating_add(count(it.index)?)))
+}
+
+fn badge(state: &MigrationState<'_>) -> Badge {
+    match (state.is_active, state.mirror.phase) {
+        (false, Phase::FailedOver) => Badge::good("Failed over"),
+        (false, _) => Badge::good("Cut over"),
+        (true, Phase::Fencing | Phase::Aborting) => Badge::warning("Failing over"),
+        (true, Phase::Saving | Phase::Truncating) => Badge::warning("Failing back"),
+        (true, Phase::Saved) => Badge::warning("Saved by a fail-back"),
+        (true, Phase::Following | Phase::CutOver | Phase::FailedOver) => Badge::warning("Copying"),
+    }
 }
 
 #[derive(Template)]
@@ -67,12 +79,10 @@ pub(crate) fn show(session: &mut Session, query: &Query) -> PageResult {
 
     let size = |it: &Copied<'_>| sizes.get(&it.topic.name).map(|sizes| sizes.values().sum::<i64>());
     let newest = |it: &Copied<'_>| timestamps.get(&it.topic.name)?.values().copied().max().filter(|ms| *ms >= 0);
-    let empty = "No topic comes from a migration. The page lists the topics of corelog migrate for which you have DescribeConfigs.";
+    let empty = "No topic comes from a migration. The page lists the topics of corelog mirror and migrate for which you have DescribeConfigs.";
     let table = Table::new("migration", query, empty)
         .name("Topic", |it: &Copied<'_>| Cell::topic(&it.topic.name))
-        .text("State", |it| {
-            Cell::badge(if it.state.is_active { Badge::warning("Copying") } else { Badge::good("Cut over") })
-        })
+        .text("State", |it| Cell::badge(badge(&it.state)))
         .text("Source cluster", |it| Cell::text(it.state.source_cluster()))
         .number("Partitions", |it| Cell::count(it.topic.partitions.len()))
         .number("Offsets", |it| Cell::optional(offset_count(it.topic, &starts, &ends)))
@@ -80,12 +90,12 @@ pub(crate) fn show(session: &mut Session, query: &Query) -> PageResult {
         .number("Newest record (UTC)", |it| Cell::formatted(newest(it), format::timestamp))
         .render(&copies)?;
 
-    let copying = copies.iter().filter(|it| it.state.is_active).count();
+    let copying = copies.iter().filter(|it| it.state.is_active && it.state.mirror.phase != Phase::Saved).count();
     let badges = if copying > 0 { vec![Badge::warning("Not cut over")] } else { Vec::new() };
     Ok(Markup::of(&MigrationPage {
         heading: Heading { badges, ..Heading::new("Migration") },
         copying,
-        cut_over: copies.len() - copying,
+        cut_over: copies.iter().filter(|it| !it.state.is_active).count(),
         partitions: copies.iter().map(|it| it.topic.partitions.len()).sum(),
         size: format::bytes(copies.iter().filter_map(size).reduce(i64::saturating_add)),
         table,

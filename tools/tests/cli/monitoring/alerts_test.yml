@@ -40,6 +40,10 @@ tests:
       - { series: 'process_open_fds{job="corelog", instance="a"}', values: 69x40 }
       - { series: 'process_max_fds{job="corelog", instance="a"}', values: 100x40 }
       - { series: 'kafka_server_brokertopicmetrics_failedproducerequests_total{job="corelog", instance="a", topic="t"}', values: 0+4x40 }
+      - { series: 'corelog_mirror_lag_seconds{job="corelog-mirror", topic="t"}', values: 60x40 }
+      - { series: 'corelog_mirror_problems{job="corelog-mirror"}', values: 1x3 0x36 }
+      - { series: 'corelog_mirror_sync_age_seconds{job="corelog-mirror"}', values: 120x40 }
+      - { series: 'corelog_mirror_missed_offsets_total{job="corelog-mirror"}', values: 7x40 }
       - { series: 'kafka_server_brokertopicmetrics_totalproducerequests_total{job="corelog", instance="a", topic="t"}', values: 0+100x40 }
       - { series: 'kafka_server_replicamanager_partitionswithlatetransactionscount{job="corelog", instance="a"}', values: 0x40 }
       - { series: 'kafka_consumergroup_lag_sum{job="corelog", instance="a", consumergroup="g", topic="t"}', values: 90000-1000x40 }
@@ -85,6 +89,8 @@ tests:
       - { series: 'process_open_fds{job="corelog", instance="a"}', values: 71x40 }
       - { series: 'process_max_fds{job="corelog", instance="a"}', values: 100x40 }
       - { series: 'kafka_server_brokertopicmetrics_failedproducerequests_total{job="corelog", instance="a", topic="t"}', values: 0+6x40 }
+      - { series: 'corelog_mirror_lag_seconds{job="corelog-mirror", topic="t"}', values: 61x40 }
+      - { series: 'corelog_mirror_problems{job="corelog-mirror"}', values: 1x40 }
       - { series: 'kafka_server_brokertopicmetrics_totalproducerequests_total{job="corelog", instance="a", topic="t"}', values: 0+100x40 }
       - { series: 'kafka_server_replicamanager_partitionswithlatetransactionscount{job="corelog", instance="a"}', values: 1x40 }
       - { series: 'kafka_consumergroup_lag_sum{job="corelog", instance="a", consumergroup="g", topic="t"}', values: 20000+1000x40 }
@@ -136,5 +142,7 @@ tests:
           - { labels: '{alertname="CorelogShardSaturated"}', value: 1 }
           - { labels: '{alertname="CorelogFileDescriptorsLow"}', value: 1 }
           - { labels: '{alertname="CorelogProduceErrors"}', value: 1 }
+          - { labels: '{alertname="CorelogMirrorLagging"}', value: 1 }
+          - { labels: '{alertname="CorelogMirrorIncomplete"}', value: 1 }
           - { labels: '{alertname="CorelogHangingTransaction"}', value: 1 }
           - { labels: '{alertname="CorelogConsumerLagGrowing"}', value: 1 }

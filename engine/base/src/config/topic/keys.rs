@@ -4,6 +4,7 @@ use alloc::string::ToString;
 
 use corelog_metadata::topic_name;
 use corelog_wire::compression::Compression;
+use corelog_wire::mirror::{self, MirrorState};
 use corelog_wire::partitioner::PARTITIONER_CONFIG;
 use corelog_wire::record_batch::conditional::CONDITIONAL_CONFIG;
 use corelog_wire::record_batch::import;
@@ -164,12 +165,19 @@ pub const TOPIC_KEYS: &[ConfigKey<TopicConfig>] = keys! {
          sets it for schedules and ordered queues.",
         |config, value| config.key_partitioning = KeyPartitioning::parse(value.list())?;
     import::ACTIVE_CONFIG, Boolean => Some("false"),
-        "Whether `corelog migrate` is copying this topic. It is then read-only, without retention or compaction.",
+        "Whether `corelog mirror` or `migrate` is copying this topic. It is then read-only, without its own retention.",
         |config, value| config.is_migrating = value.boolean();
     // Only the tool reads it.
     import::SOURCE_CONFIG, Text => Some(""),
-        "The cluster id and topic id from which `corelog migrate` copied this topic, and its offsets at the cutover.",
+        "The cluster id and topic id from which this topic was copied, and its offsets at the cutover.",
         LookedUp;
+    mirror::STATE_CONFIG, Text => Some(""),
+        "Set by `corelog mirror`: the progress of fail-overs and fail-backs, and the offsets at which the copies part.",
+        |config, value| {
+            let state = MirrorState::parse(value.text()).ok_or("not EPOCH:PHASE:TIME, followed by offsets")?;
+            config.mirror_epoch = state.epoch;
+            config.mirror_phase = state.phase;
+        };
     super::LOST_OFFSETS_CONFIG, Text => Some(""),
         "Set by `corelog cluster give-up`: a list of PARTITION:FIRST-LAST. Corrupt records at these offsets are \
          dropped if no intact copy is found.",

@@ -5,6 +5,7 @@
 //!
 //! A large request is handled in *turns*. After each, it queues again behind the other metadata writes.
 
+mod mirror_state;
 pub(crate) mod tls_check;
 
 use alloc::collections::BTreeMap;
@@ -245,7 +246,7 @@ fn alter_topic(
     staged: &mut StagedChanges,
 ) -> Result<Option<ProposalId>, Rejection> {
     let current = cx.metadata.image().topic_by_name(name).map(|topic| (topic.id(), topic.configs()));
-    let altered = controller::alter_topic_configs(name, current, change, &TopicRules(cx.config))?;
+    let mut altered = controller::alter_topic_configs(name, current, change, &TopicRules(cx.config))?;
     if let Some((_, before)) = current {
         let config = |configs| cx.config.topic_defaults.with_stored(configs).0;
         config(&altered.configs).tiering.check_change(&config(before).tiering).map_err(invalid_config)?;
@@ -253,6 +254,9 @@ fn alter_topic(
         for (key, value) in altered.configs.iter().filter(|(key, value)| before.get(*key) != Some(value)) {
             data_flows::authorize_config(cx, request_cx, name, key, value).map_err(denial)?;
         }
+
+        let truncation = mirror_state::check_change(cx, request_cx, &altered)?;
+        altered.records.extend(truncation);
 
         let target = ScheduleConfig::target_of(&altered.configs);
         if target != ScheduleConfig::target_of(before) {

@@ -15,6 +15,7 @@ use corelog_wire::api::list_offsets::{
     ListOffsetsTopicResponse, MAX_TIMESTAMP,
 };
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::mirror::EARLIEST_UNCOMPACTED_TIMESTAMP;
 
 use crate::context::Context;
 use crate::handlers::delayed::{DelayedOperation, Expired, Gathered, LookupDone, Status, TryComplete, Wait};
@@ -134,7 +135,7 @@ fn occurrences<'a>(request: &ListOffsetsRequest<'a>) -> BTreeMap<&'a str, BTreeM
 /// Whether `version` supports `timestamp`. Negative timestamps are sentinels.
 fn is_supported(timestamp: i64, version: i16) -> bool {
     let since = match timestamp {
-        0.. | LATEST_TIMESTAMP | EARLIEST_TIMESTAMP => 1,
+        0.. | LATEST_TIMESTAMP | EARLIEST_TIMESTAMP | EARLIEST_UNCOMPACTED_TIMESTAMP => 1,
         MAX_TIMESTAMP => 7,
         EARLIEST_LOCAL_TIMESTAMP => 8,
         LATEST_TIERED_TIMESTAMP => 9,
@@ -214,6 +215,13 @@ fn look_up(
                 response.offset = next.0;
                 response.leader_epoch = replica.epoch_at(next).map_or(UNKNOWN_EPOCH, |epoch| epoch.0);
             }
+            return Ok(None);
+        }
+        EARLIEST_UNCOMPACTED_TIMESTAMP => {
+            if !replica.config().is_failing_back() {
+                return Err(ErrorCode::OFFSET_NOT_AVAILABLE);
+            }
+            response.offset = replica.first_uncompacted_offset().0;
             return Ok(None);
         }
         MAX_TIMESTAMP => TimestampTarget::Max,

@@ -32,6 +32,20 @@ impl Cluster {
 }
 
 #[test]
+fn replica_finds_the_lowest_truncation_that_it_has_missed() {
+    let mut cluster = cluster(&[1, 2], 1);
+    cluster.upgrade();
+    for end in [10, 30, 20] {
+        cluster.apply(&[MetadataRecord::TruncateLogs { topic_id: TOPIC, ends: alloc::vec![end] }]);
+    }
+
+    let partition = &cluster.partitions()[0];
+    assert_eq!(partition.leader_epoch, LeaderEpoch(3));
+    let ends = [0, 1, 2, 3].map(|epoch| partition.recovery.truncation_after(LeaderEpoch(epoch)));
+    assert_eq!(ends, [Some(10), Some(20), Some(20), None]);
+}
+
+#[test]
 fn most_complete_candidate_leads_at_any_durability() {
     for previous in [DURABLE_CRASH, LOSSY_CRASH] {
         for (logs, leader) in [

@@ -154,7 +154,7 @@ fn wrong_mode(result: PartitionResult, topic: &str, is_import: bool) -> Partitio
     let message = if is_import {
         format!("Topic {topic} accepts no imports, because {ACTIVE_CONFIG} is false")
     } else {
-        format!("Topic {topic} is read-only until its migration is cut over ({ACTIVE_CONFIG})")
+        format!("Topic {topic} is read-only until its mirror is cut over or failed over ({ACTIVE_CONFIG})")
     };
     result.with_error_message(ErrorCode::POLICY_VIOLATION, message)
 }

@@ -2,6 +2,7 @@
 //!
 //! Invariants:
 //! - A topic with `corelog.migration.active` changes only through imports, and no other topic accepts them.
+//! - An import has the topic's mirror epoch.
 //! - An import is idempotent: batches below the log end are skipped, also when a suspended request resumes.
 //! - Imported batches have the leader's current epoch, so they replicate like any others, and producer ids that no broker
 //!   allocates.
@@ -78,6 +79,11 @@ impl Import<'_> {
     /// Appends the batches that follow the import header in `records`, and adopts the source's log start offset.
     fn append_batches(&mut self, records: &[u8]) -> Result<(), Interruption> {
         let (header, mut records) = ImportHeader::split_from(records).ok_or_else(|| invalid("No import header"))?;
+        let epoch = self.leader.replica().config().mirror_epoch;
+        if header.epoch != epoch {
+            let message = format!("The import has mirror epoch {}, but the topic has {epoch}", header.epoch);
+            return Err(Interruption::Rejected(ErrorCode::POLICY_VIOLATION, message));
+        }
         if header.log_start > IMPORTED_OFFSET_MAX {
             return Err(invalid("The log start offset is out of range"));
         }
@@ -188,7 +194,11 @@ impl Import<'_> {
         if batch.partition_leader_epoch() != replica.leader_epoch().0 {
             return Err(rejected(ErrorCode::FENCED_LEADER_EPOCH, "it does not have the current leader epoch"));
         }
-        if batch.producer_id() >= 0 && (batch.producer_id() < IMPORTED_PRODUCER_BIT || batch.producer_epoch() < 0) {
+
+        // A fail-back ends the transactions that this cluster's own producers have left open.
+        let is_allowed = batch.producer_id() >= IMPORTED_PRODUCER_BIT
+            || (batch.attributes().is_control() && replica.open_transaction(batch.producer_id()).is_some());
+        if batch.producer_id() >= 0 && (!is_allowed || batch.producer_epoch() < 0) {
             return Err(rejected(ErrorCode::INVALID_RECORD, "its producer id or epoch is out of range"));
         }
 

@@ -8,13 +8,19 @@ use corelog_metadata::MetadataRecord;
 use corelog_wire::api::delete_records::{
     DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse, DeleteRecordsTopic,
 };
+use corelog_wire::api::describe_configs::TOPIC_RESOURCE;
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
+use corelog_wire::api::incremental_alter_configs::{
+    AlterConfigsResource, AlterableConfig, IncrementalAlterConfigsRequest, IncrementalAlterConfigsResponse,
+    SET_OPERATION,
+};
 use corelog_wire::api::produce::{PartitionProduceData, ProduceRequest, ProduceResponse, TopicProduceData};
 use corelog_wire::api::write_txn_markers::{
     WritableTxnMarker, WritableTxnMarkerTopic, WriteTxnMarkersRequest, WriteTxnMarkersResponse,
 };
 use corelog_wire::api_key::ApiKey;
 use corelog_wire::ids::TopicId;
+use corelog_wire::mirror::STATE_CONFIG;
 use corelog_wire::record_batch::import::{ACKS_IMPORT, ACTIVE_CONFIG, prepare};
 use corelog_wire::record_batch::{
     BatchBuilder, ControlType, NewRecord, end_transaction_marker, set_base_offset, set_leader_epoch,
@@ -60,9 +66,9 @@ fn marker(offset: i64, producer_id: i64, outcome: ControlType) -> Vec<u8> {
 }
 
 fn encode(from: i64, log_start: i64, sources: &[Vec<u8>]) -> Vec<u8> {
-    let mut records = ImportHeader { from, log_start }.to_bytes().to_vec();
+    let mut records = ImportHeader { epoch: 0, from, log_start }.to_bytes().to_vec();
     for batch in batches(&sources.concat()).flatten() {
-        records.extend_from_slice(&prepare(&batch, 0));
+        records.extend_from_slice(&prepare(&batch, 0, 0));
         records.extend_from_slice(batch.payload());
     }
     records
@@ -117,6 +123,88 @@ fn abort(host: &mut TestBroker, producer_id: i64) -> ErrorCode {
     let reply = host.reply(CLIENT);
     let response: WriteTxnMarkersResponse<'_> = decode(ApiKey::WriteTxnMarkers, 1, &reply);
     response.markers.first().unwrap().topics.first().unwrap().partitions.first().unwrap().error_code
+}
+
+/// Gives the topic a mirror state, and makes it read-only.
+fn set_state(host: &mut TestBroker, state: &str) -> ErrorCode {
+    let configs = [(STATE_CONFIG, state), (ACTIVE_CONFIG, "true")].map(|(name, value)| AlterableConfig {
+        name,
+        config_operation: SET_OPERATION,
+        value: Some(value),
+    });
+    let resources =
+        [AlterConfigsResource { resource_type: TOPIC_RESOURCE, resource_name: "t", configs: (&configs).into() }];
+    host.send(CLIENT, 1, &IncrementalAlterConfigsRequest { resources: (&resources).into(), validate_only: false });
+    host.apply_metadata();
+    host.commit();
+    let reply = host.reply(CLIENT);
+    let response: IncrementalAlterConfigsResponse<'_> = decode(ApiKey::IncrementalAlterConfigs, 1, &reply);
+    response.responses.first().unwrap().error_code
+}
+
+/// Imports a batch with its producer id unchanged.
+fn import_in(host: &mut TestBroker, epoch: u32, leader_epoch: i32, mut batch: Vec<u8>) -> (ErrorCode, i64) {
+    set_leader_epoch(&mut batch, leader_epoch);
+    produce(host, ACKS_IMPORT, &[ImportHeader { epoch, from: 0, log_start: 0 }.to_bytes(), batch].concat())
+}
+
+#[test]
+fn mirror_epoch_fences_imports_and_states() {
+    let (mut host, _) = migrating(&[]);
+    assert_eq!(set_state(&mut host, "2:following:0"), NONE);
+    for epoch in [0, 1, 3] {
+        assert_eq!(import_in(&mut host, epoch, 0, plain(0)).0, ErrorCode::POLICY_VIOLATION);
+    }
+    for (state, expected) in [
+        ("2:following:0", NONE),
+        ("2:fencing:0", ErrorCode::INVALID_UPDATE_VERSION),
+        ("0:following:0", ErrorCode::INVALID_UPDATE_VERSION),
+        ("3:truncating:0:0", ErrorCode::INVALID_CONFIG),
+        ("3", ErrorCode::INVALID_CONFIG),
+    ] {
+        assert_eq!(set_state(&mut host, state), expected, "{state}");
+    }
+    assert_eq!(import_in(&mut host, 2, 0, plain(0)), (NONE, 2));
+}
+
+#[test]
+fn fail_back_truncates_once_and_reopens_transactions() {
+    let (mut host, _) = migrating(&[]);
+    let sources = [plain(0), transactional(2, 1), marker(4, 1, ControlType::Commit), plain(5)];
+    assert_eq!(import(&mut host, 0, 0, &sources), (NONE, 7));
+    assert_eq!(set_state(&mut host, "1:saving:0:4"), NONE);
+    assert_eq!(set_state(&mut host, "2:truncating:0:4:4"), ErrorCode::INVALID_CONFIG);
+    assert_eq!(set_state(&mut host, "2:truncating:0:4"), NONE);
+
+    // A coordinator's marker changes nothing, and an imported one needs an open transaction or an imported id.
+    let producer = IMPORTED_PRODUCER_BIT + 1;
+    assert_eq!(abort(&mut host, producer), NONE);
+    assert_eq!(read_committed(&mut host, 0), (0, 2, vec![0], vec![]));
+    assert_eq!(import_in(&mut host, 2, 1, marker(4, 1, ControlType::Abort)).0, ErrorCode::INVALID_RECORD);
+    assert_eq!(import_in(&mut host, 2, 1, marker(4, producer, ControlType::Abort)), (NONE, 5));
+
+    assert_eq!(set_state(&mut host, "2:truncating:0:4"), NONE, "a retry");
+    assert_eq!(set_state(&mut host, "1:truncating:0:0"), ErrorCode::INVALID_UPDATE_VERSION);
+    for _ in 0..2 {
+        // The log continues in a new segment, and a response from disk ends with its segment.
+        assert_eq!(read_committed(&mut host, 0), (0, 5, vec![0, 2], vec![2]));
+        assert_eq!(read_committed(&mut host, 4).2, [4]);
+        host.restart();
+        host.open(CLIENT.0);
+    }
+}
+
+#[test]
+fn fail_back_empties_a_log_that_starts_beyond_the_fork() {
+    let (mut host, _) = migrating(&[]);
+    for _ in 0..2 {
+        assert_eq!(import(&mut host, 0, 10, &[plain(10)]), (NONE, 12));
+    }
+    assert_eq!(set_state(&mut host, "1:saving:0:4"), NONE);
+    for (state, end) in [("2:truncating:0:4", 4), ("3:truncating:0:0", 0)] {
+        assert_eq!(set_state(&mut host, state), NONE);
+        assert_eq!(read_committed(&mut host, end), (end, end, vec![], vec![]));
+    }
 }
 
 #[test]
@@ -270,5 +358,7 @@ fn needs_cluster_action() {
         host.propose(&[MetadataRecord::Acl(acl.into())]);
         host.apply_metadata();
         assert_eq!(import(&mut host, 0, 0, &[plain(0)]).0, expected);
+        assert_eq!(set_state(&mut host, "0:saving:0:0"), NONE);
+        assert_eq!(set_state(&mut host, "1:truncating:0:0"), expected);
     }
 }

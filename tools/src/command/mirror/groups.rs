@@ -19,7 +19,7 @@ use corelog_wire::decoder::DecodeError;
 use corelog_wire::error_code::ErrorCode;
 
 use super::remote::{Bounds, Remote, Result};
-use super::topics::are_read_only;
+use super::topics::are_following;
 use crate::output::notice;
 use crate::requests::first_partition_error;
 
@@ -242,8 +242,8 @@ pub(super) fn write(
             written.in_use = Some(id);
             continue;
         }
-        // Another process may have cut over since the plan was made.
-        if !are_read_only(target, &Vec::from_iter(topics))? {
+        // Another process may have cut or failed over since the plan was made.
+        if !are_following(target, &Vec::from_iter(topics))? {
             continue;
         }
 
@@ -256,6 +256,26 @@ pub(super) fn write(
         report_rewinds(&group, &current, &changed, is_final);
     }
     Ok(written)
+}
+
+/// Moves the target's group offsets into the bounds of these partitions, with a notice for each.
+pub(super) fn limit(target: &mut Remote, logs: &BTreeMap<Key, Bounds>) -> Result<()> {
+    let topics = logs.keys().map(|(topic, _)| &**topic).collect();
+    for Group { id, has_members, is_share, offsets } in read(target, &topics, false)? {
+        let mut changed = Offsets::new();
+        for (key, (old, metadata)) in offsets {
+            let new = logs.get(&key).map_or(old, |log| old.max(log.start).min(log.end));
+            if new != old {
+                let change = if has_members { "stays, as it has members".to_owned() } else { format!("becomes {new}") };
+                notice(format_args!("offset {old} of group {id} is outside {}-{}, and {change}", key.0, key.1));
+                changed.insert(key, (new, metadata));
+            }
+        }
+        if !changed.is_empty() && !has_members {
+            commit(target, &id, is_share, changed)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the offsets that a group of the source should have in the target.

@@ -17,7 +17,7 @@ use corelog_wire::decoder::DecodeError;
 use corelog_wire::error_code::ErrorCode;
 
 use crate::denial::{self, Needs};
-use crate::output::notice;
+use crate::output::{notice, show};
 
 /// Topics or config resources per request.
 pub(super) const RESOURCES_PER_REQUEST: usize = 200;
@@ -39,6 +39,10 @@ pub(super) enum Error {
 }
 
 pub(super) type Result<T> = std::result::Result<T, Error>;
+
+pub(super) fn print(lines: impl IntoIterator<Item = String>) -> Result<()> {
+    show(|out| lines.into_iter().try_for_each(|line| out.line(line))).map_err(|failure| Error::Fatal(failure.message))
+}
 
 /// Prints a transient error that has lasted since `since`, unless any thread has printed one recently.
 pub(super) fn warn_if_lasting(since: Instant, message: &str) {
@@ -185,8 +189,13 @@ impl Remote {
     }
 
     /// Returns the leader and leader epoch of a tracked partition.
-    pub(super) fn leader(&self, partition: &Partition) -> Option<(i32, i32)> {
+    fn leader(&self, partition: &Partition) -> Option<(i32, i32)> {
         self.driver.client().metadata().leader(&partition.topic, partition.index)
+    }
+
+    /// Returns the leader epoch of a tracked partition, or -1.
+    pub(super) fn leader_epoch(&self, partition: &Partition) -> i32 {
+        self.leader(partition).map_or(-1, |(_, epoch)| epoch)
     }
 
     /// Sends each entry to its partition's leader, concurrently, and returns the results in order.
@@ -197,14 +206,29 @@ impl Remote {
         build: impl Fn(Vec<(Partition, T)>) -> Call,
         decode: fn(&Response, &[Partition]) -> Results<R>,
     ) -> Vec<std::result::Result<R, PartitionError>> {
-        self.track(entries.iter().map(|(partition, _)| partition));
+        let sent = self.send(entries, limit, build);
+        self.receive(sent, decode)
+    }
 
-        let mut results = BTreeMap::new();
+    /// The first half of [`Self::scatter`]. The requests leave with the driver's next poll.
+    pub(super) fn send<T>(
+        &mut self,
+        entries: Vec<(Partition, T)>,
+        limit: SizeLimit<T>,
+        build: impl Fn(Vec<(Partition, T)>) -> Call,
+    ) -> Sent {
+        self.track(entries.iter().map(|(partition, _)| partition));
+        if entries.iter().any(|(partition, _)| self.leader(partition).is_none()) {
+            // If no request is sent, nothing else receives the metadata that an earlier failure has asked for.
+            self.driver.poll(Duration::ZERO);
+        }
+
+        let mut failures = Vec::new();
         let mut by_leader = BTreeMap::<_, Vec<Request<T>>>::new();
         for (position, (partition, value)) in entries.into_iter().enumerate() {
             let Some((leader, _)) = self.leader(&partition) else {
                 let rejection = ApiError { error: ErrorCode::LEADER_NOT_AVAILABLE, message: None };
-                results.insert(position, Err(self.partition_error(&partition, &rejection)));
+                failures.push((position, self.partition_error(&partition, &rejection)));
                 continue;
             };
 
@@ -221,8 +245,17 @@ impl Remote {
                 calls.push(InFlight { id, positions, partitions });
             }
         }
+        Sent { calls, failures }
+    }
 
-        for InFlight { id, positions, partitions } in calls {
+    /// The second half of [`Self::scatter`].
+    pub(super) fn receive<R>(
+        &mut self,
+        sent: Sent,
+        decode: fn(&Response, &[Partition]) -> Results<R>,
+    ) -> Vec<std::result::Result<R, PartitionError>> {
+        let mut results: BTreeMap<_, _> = sent.failures.into_iter().map(|(at, error)| (at, Err(error))).collect();
+        for InFlight { id, positions, partitions } in sent.calls {
             let response = self.driver.until(Duration::MAX, |client| client.take_response(id));
             match self.decode(response.expect("every call completes"), |response| decode(response, &partitions)) {
                 Ok(decoded) => {
@@ -276,6 +309,12 @@ struct Request<T> {
     positions: Vec<usize>,
     entries: Vec<(Partition, T)>,
     bytes: usize,
+}
+
+/// The requests of [`Remote::send`], and the positions of the entries that had no leader.
+pub(super) struct Sent {
+    calls: Vec<InFlight>,
+    failures: Vec<(usize, PartitionError)>,
 }
 
 /// A [`Request`] that was sent.

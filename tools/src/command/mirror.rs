@@ -1,23 +1,32 @@
-//! `corelog migrate`: copies a live Kafka cluster into Corelog with identical offsets.
+//! `corelog mirror`: keeps a copy of a live Kafka cluster with identical offsets. `corelog migrate` is a mirror that runs alone,
+//! and ends at its first fatal error or at the cutover.
 //!
 //! Invariants:
 //! - The source gets only requests that read.
-//! - The target is not changed before a whole plan has passed its checks.
+//! - A migration does not change the target before a whole plan has passed its checks.
 //! - All state is in the target and every step is idempotent, so the command can be killed and run again at any time.
 //! - Making the topics writable is the last change of a cutover.
-//! - The command succeeds only if no selected topic has received records in the source since its cutover.
+//! - A migration succeeds only if no selected topic has received records in the source since its cutover.
 
 mod copy;
 mod cutover;
+mod divergence;
 mod end_offsets;
 mod groups;
+mod instances;
+mod lag;
+mod logs;
 mod remote;
 mod reporter;
+mod service;
 mod settings;
+mod switch;
 mod topics;
+mod transition;
 mod verify;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -28,7 +37,8 @@ use corelog_client::log_copy::Partition;
 
 use self::copy::{Copiers, Totals};
 use self::groups::Group;
-use self::remote::{Bounds, Error, RETRY_AFTER, Remote, Result, warn_if_lasting};
+use self::instances::Share;
+use self::remote::{Bounds, Error, RETRY_AFTER, Remote, Result, print, warn_if_lasting};
 use self::reporter::Reporter;
 use self::settings::{Acls, Settings};
 use self::topics::{Pair, Plan, Planner, State, partitions_of};
@@ -58,6 +68,45 @@ const PAUSE_MAX: Duration = Duration::from_secs(20);
        corelog migrate --from kafka:9092 --cutover   after stopping the clients: finish, verify, allow writes\n\n{CLIENT_HELP}"
 ))]
 pub(crate) struct Migrate {
+    #[command(flatten)]
+    options: Options,
+}
+
+/// Arguments of `corelog mirror`.
+#[derive(Debug, Args)]
+#[command(mut_arg("from", |from| from.required(false).required_unless_present("fail_over")), after_help = format!(
+    "Keeps read-only copies of the source's topics in the cluster at --bootstrap, with their configs, group offsets, ACLs\n\
+     and quotas. Instances with the same source and topics share the work. The source is only read. See docs/mirroring.md.\n\n\
+     Examples:\n  \
+       corelog mirror --from east:9092 -b west:9092               keep west as a standby of east\n  \
+       corelog mirror --fail-over -b west:9092                    east is lost: allow writes in west\n  \
+       corelog mirror --from west:9092 -b east:9092 --fail-back   east has returned: make it a standby\n\n{CLIENT_HELP}"
+))]
+pub(crate) struct Mirror {
+    #[command(flatten)]
+    options: Options,
+    /// Without the source: fence the mirrors, abort the open transactions, and make the topics writable
+    #[arg(long, group = "mode", conflicts_with = "from")]
+    fail_over: bool,
+    /// Make a former primary at --bootstrap read-only, move the records that --from lacks to other topics, and exit
+    #[arg(long, group = "mode")]
+    fail_back: bool,
+    /// Address for /metrics (Prometheus) and /healthz, or `off`; port 0 picks a free port
+    #[arg(long, value_name = "IP:PORT", default_value = "off", value_parser = metrics_address, conflicts_with = "mode")]
+    metrics: MetricsAddress,
+}
+
+/// An alias keeps clap from treating the argument as optional.
+type MetricsAddress = Option<SocketAddr>;
+
+fn metrics_address(text: &str) -> std::result::Result<MetricsAddress, std::net::AddrParseError> {
+    if text == "off" { Ok(None) } else { text.parse().map(Some) }
+}
+
+// The arguments of both commands.
+#[derive(Debug, Args)]
+#[group(skip)]
+struct Options {
     /// Comma-separated bootstrap brokers of the source
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',', required = true)]
     from: Vec<Address>,
@@ -103,31 +152,55 @@ pub(crate) struct Migrate {
 
 impl Migrate {
     pub(crate) fn run(self) -> std::result::Result<(), Failure> {
-        let security = self.from_config.clone().map(|file| file.security).unwrap_or_default();
-        let config = ClientConfig { bootstrap: self.from.clone(), security, ..self.connect.config() };
-        let mut source = Remote::new("source", MIGRATION_SOURCE, config);
-        source.driver.connect(self.connect.timeout()).map_err(|error| {
-            if error.0.is_empty() {
-                Failure::new("source: no broker responded (see --from and --timeout)")
-            } else {
-                Failure::new(format!("source: {error} (see --from and --from-config)"))
-            }
-        })?;
-        self.connect.connect().map_err(|failure| Failure::new(format!("target: {failure}")))?;
+        self.options.connected_session()?.run().map_err(Failure::new)
+    }
+}
 
-        let planner = Planner {
+impl Mirror {
+    pub(crate) fn run(self) -> std::result::Result<(), Failure> {
+        let options = &self.options;
+        let result = if self.fail_over {
+            options.connect.connect()?;
+            switch::fail_over(&options.planner(false), &mut options.target())
+        } else if self.fail_back {
+            let mut session = options.connected_session()?;
+            switch::fail_back(&session.planner, &mut session.source, &mut session.target)
+        } else if options.dry_run || options.verify || options.cutover {
+            options.connected_session()?.run()
+        } else {
+            return service::run(options.session(true), self.metrics);
+        };
+        result.map_err(Failure::new)
+    }
+}
+
+impl Options {
+    fn target(&self) -> Remote {
+        Remote::new("target", MIGRATION_TARGET, self.connect.config())
+    }
+
+    fn planner(&self, is_standing: bool) -> Planner {
+        Planner {
             included: self.topic.clone(),
             excluded: self.exclude.clone(),
             replication_factor: self.replication_factor.map(usize::from),
+            is_standing,
+            source_cluster: None,
             objections: BTreeMap::new(),
-        };
-        let mut migration = Migration {
-            options: &self,
-            source,
-            target: Remote::new("target", MIGRATION_TARGET, self.connect.config()),
-            planner,
+        }
+    }
+
+    fn session(&self, is_standing: bool) -> Session<'_> {
+        let security = self.from_config.clone().map(|file| file.security).unwrap_or_default();
+        let config = ClientConfig { bootstrap: self.from.clone(), security, ..self.connect.config() };
+        Session {
+            options: self,
+            source: Remote::new("source", MIGRATION_SOURCE, config),
+            target: self.target(),
+            planner: self.planner(is_standing),
             plan: Plan::default(),
             pairs: Vec::new(),
+            share: Share::default(),
             copiers: None,
             acls: Acls::default(),
             totals: Arc::default(),
@@ -135,8 +208,21 @@ impl Migrate {
             verified: BTreeMap::new(),
             verify_goal: BTreeMap::new(),
             unchanged: None,
-        };
-        migration.run().map_err(Failure::new)
+        }
+    }
+
+    /// Returns the session of a command that fails if a cluster cannot be reached at its start.
+    fn connected_session(&self) -> std::result::Result<Session<'_>, Failure> {
+        let mut session = self.session(false);
+        session.source.driver.connect(self.connect.timeout()).map_err(|error| {
+            if error.0.is_empty() {
+                Failure::new("source: no broker responded (see --from and --timeout)")
+            } else {
+                Failure::new(format!("source: {error} (see --from and --from-config)"))
+            }
+        })?;
+        self.connect.connect().map_err(|failure| Failure::new(format!("target: {failure}")))?;
+        Ok(session)
     }
 }
 
@@ -151,14 +237,16 @@ struct Snapshot {
     groups: Vec<Group>,
 }
 
-struct Migration<'a> {
-    options: &'a Migrate,
+/// The link between the two clusters, and the progress of a migration over it.
+struct Session<'a> {
+    options: &'a Options,
     source: Remote,
     target: Remote,
     planner: Planner,
     plan: Plan,
-    /// The partitions that `copiers` copies.
+    /// The partitions that are being copied. `copiers` has those of `share`.
     pairs: Vec<Pair>,
+    share: Share,
     copiers: Option<Copiers>,
     acls: Acls,
     totals: Arc<Totals>,
@@ -171,15 +259,11 @@ struct Migration<'a> {
     unchanged: Option<(Snapshot, Instant)>,
 }
 
-fn print(lines: impl IntoIterator<Item = String>) -> Result<()> {
-    show(|out| lines.into_iter().try_for_each(|line| out.line(line))).map_err(|failure| Error::Fatal(failure.message))
-}
-
 fn pause_after(started: Instant, least: Duration) -> Duration {
     (started.elapsed() * PAUSE_FACTOR).clamp(least, PAUSE_MAX)
 }
 
-impl Migration<'_> {
+impl Session<'_> {
     fn run(&mut self) -> Result<()> {
         self.retry(Self::show_plan)?;
         if !self.options.dry_run {
@@ -221,7 +305,7 @@ impl Migration<'_> {
             if self.plan.is_finished() {
                 return Ok(());
             }
-            if self.plan.is_prepared() && self.retry(|migration| migration.poll(is_due))? {
+            if self.plan.is_prepared() && self.retry(|session| session.poll(is_due))? {
                 return Ok(());
             }
             std::thread::sleep(if is_due { POLL_INTERVAL } else { pause_after(started, POLL_INTERVAL) });
@@ -273,23 +357,6 @@ impl Migration<'_> {
         if self.options.skip_acls { Ok(Acls::default()) } else { Acls::read(&mut self.source, &mut self.target) }
     }
 
-    /// Fails if `--topic` names a topic that the plan lacks, or if there is nothing to verify or cut over.
-    fn check_selection(&self, plan: &Plan) -> Result<()> {
-        // While following, a pattern may be meant for topics that are created later.
-        let needs_topics = self.options.cutover || self.options.verify;
-        for name in &self.options.topic {
-            let is_used = plan.topics.iter().any(|topic| topics::matches(name, &topic.source.name));
-            if !is_used && (needs_topics || !name.ends_with('*')) {
-                return Err(self.source.fatal(format_args!("topic {name} does not exist, or is internal or excluded")));
-            }
-        }
-
-        if needs_topics && plan.topics.is_empty() {
-            return Err(self.source.fatal("it has no topics, or all are internal or excluded"));
-        }
-        Ok(())
-    }
-
     fn topic_table(&mut self, plan: &Plan) -> Result<Table> {
         let partitions: Vec<_> = plan.topics.iter().flat_map(|topic| partitions_of(&topic.source)).collect();
         let mut bounds = self.source.bounds(&partitions)?.into_iter();
@@ -314,7 +381,8 @@ impl Migration<'_> {
 
     fn show_plan(&mut self) -> Result<()> {
         let plan = self.planner.plan(&mut self.source, &mut self.target)?;
-        self.check_selection(&plan)?;
+        let names: Vec<_> = plan.topics.iter().map(|topic| &*topic.source.name).collect();
+        self.planner.check_selection(&self.source, &names, self.options.cutover || self.options.verify, "")?;
 
         let acls = self.read_acls()?;
         let settings = Settings::read(&mut self.source)?;
@@ -345,27 +413,47 @@ impl Migration<'_> {
 
     /// Brings the target's ACLs, topics and configs up to date, and copies the partitions that are ready.
     fn sync(&mut self) -> Result<()> {
+        self.replan()?
+    }
+
+    /// Like [`Self::sync`]. The inner error is that of a change to the target, which leaves the new plan valid.
+    fn replan(&mut self) -> Result<Result<()>> {
+        // The plan reads the target last, so it shows a fail-over that took place while the source was away.
+        let acls = self.read_acls();
         let plan = self.planner.plan(&mut self.source, &mut self.target)?;
-        if !plan.is_finished() {
-            // ACLs come first, so that no record is ever readable without them.
-            let acls = self.read_acls()?;
-            acls.apply(&self.acls, &mut self.target)?;
-            self.acls = acls;
-            plan.apply(&mut self.target)?;
-        }
+        let applied = if plan.is_finished() { Ok(()) } else { acls.and_then(|acls| self.apply(&plan, acls)) };
 
         let pairs = plan.pairs();
-        if pairs != self.pairs {
+        let own: Vec<_> = pairs.iter().filter(|pair| self.share.contains(&pair.target)).cloned().collect();
+        if self.copiers.as_ref().is_none_or(|copiers| copiers.pairs != own) {
             // The new clients do not ask for topics that were deleted.
             self.source = self.source.duplicate();
             self.target = self.target.duplicate();
             let jobs = self.options.jobs.into();
-            self.copiers = Some(Copiers::start(&self.source, &mut self.target, &pairs, jobs, &self.totals)?);
-            self.pairs = pairs;
+            let is_standing = self.planner.is_standing;
+            self.copiers = Some(Copiers::start(&self.source, &mut self.target, own, jobs, is_standing, &self.totals)?);
         }
 
+        self.pairs = pairs;
         let previous = std::mem::replace(&mut self.plan, plan);
-        print(self.plan.omitted.difference(&previous.omitted).map(|it| format!("not copied: {it}")))
+        print(self.plan.omitted.difference(&previous.omitted).map(|it| format!("not copied: {it}")))?;
+        Ok(applied)
+    }
+
+    fn apply(&mut self, plan: &Plan, mut acls: Acls) -> Result<()> {
+        if !self.share.has_metadata() {
+            // This instance may have to take over revocations that are not copied yet.
+            acls.source.extend(self.acls.source.intersection(&acls.target).cloned());
+            self.acls = acls;
+            return Ok(());
+        }
+
+        // ACLs come first, so that no record is ever readable without them.
+        if !plan.is_source_replaced {
+            acls.apply(&self.acls, &mut self.target)?;
+        }
+        self.acls = acls;
+        plan.apply(&mut self.target)
     }
 
     fn source_bounds(&mut self) -> Result<Vec<Bounds>> {
@@ -549,7 +637,8 @@ impl Migration<'_> {
     /// Copies the remaining settings, makes the topics writable, and prints the result.
     fn cut_over(&mut self, snapshot: &Snapshot, acls: &Acls) -> Result<()> {
         let omitted = Settings::read(&mut self.source)?.apply(&mut self.target)?;
-        let topics = self.retry(|migration| migration.plan.cut_over(&mut migration.target, &snapshot.ends))?;
+        let now_ms = logs::now_ms();
+        let topics = self.retry(|session| session.plan.cut_over(&mut session.target, &snapshot.ends, now_ms))?;
         self.copiers = None;
         self.reporter.clear();
 

@@ -1,7 +1,7 @@
 //! Verification: reads both logs as a `read_committed` consumer and compares them.
 //!
 //! Batches must be identical apart from the leader epoch and the imported producer id, and agree on being aborted. The
-//! source may have compacted a topic since it was copied, and its replicas compact independently. There, a record may be
+//! replicas of both clusters compact a topic independently. There, a record may be
 //! missing from one log if it is a tombstone or has a successor with the same key. On a live source, the successor
 //! may lie beyond the compared range.
 
@@ -14,8 +14,8 @@ use bytes::Bytes;
 use corelog_client::limits::DECOMPRESSED_BATCH_BYTES_MAX;
 use corelog_client::log_copy::{self, Chunk, FetchOptions, Partition};
 use corelog_wire::error_code::ErrorCode;
-use corelog_wire::record_batch::import::prepare;
-use corelog_wire::record_batch::{Record, RecordBatch};
+use corelog_wire::record_batch::import::is_same_batch;
+use corelog_wire::record_batch::{ControlRecord, ControlType, Record, RecordBatch};
 
 use super::remote::{Error, PartitionError, RETRY_AFTER, Remote, Result, SizeLimit, warn_if_lasting};
 use super::topics::Pair;
@@ -37,6 +37,15 @@ type Batch = (Bytes, bool);
 
 fn view(bytes: &[u8]) -> RecordBatch<'_> {
     RecordBatch::split_from(bytes).expect("the batch is complete").0
+}
+
+/// Returns whether this is an abort marker. After a fork, each cluster writes its own.
+fn is_abort(batch: &RecordBatch<'_>) -> bool {
+    if !batch.attributes().is_control() {
+        return false;
+    }
+    let record = batch.records(batch.payload()).flatten().next();
+    record.as_ref().and_then(ControlRecord::parse).is_some_and(|it| it.control_type == ControlType::Abort)
 }
 
 /// Compares each partition below the given offset, on `jobs` threads. Returns the number of bytes compared.
@@ -289,7 +298,7 @@ impl Comparison {
         let views = batches.each_ref().map(|it| it.as_ref().map(|(bytes, is_aborted)| (view(bytes), *is_aborted)));
         let offset = views.iter().flatten().next().map_or(0, |(batch, _)| batch.base_offset());
         let difference = match views {
-            [Some((a, _)), Some((b, _))] if prepare(&a, 0) != prepare(&b, 0) || a.payload() != b.payload() => "differs",
+            [Some((a, _)), Some((b, _))] if !(is_same_batch(&a, &b) || (is_abort(&a) && is_abort(&b))) => "differs",
             [Some((batch, a)), Some((_, b))] if a != b && batch.record_count() > 0 => "is aborted in only one log",
             [Some(_), Some(_)] if self.is_matched() && self.tombstones.is_empty() => return Ok(()),
             // Equal batches may hold the successors of unmatched records.
@@ -387,6 +396,7 @@ impl Comparison {
 
 #[cfg(test)]
 mod tests {
+    use corelog_wire::record_batch::import::prepare;
     use corelog_wire::record_batch::{BatchBuilder, NewRecord};
 
     use super::*;
@@ -409,7 +419,8 @@ mod tests {
     fn detects_every_difference() {
         let a = batch(0, "k", "a");
         let b = batch(0, "k", "b");
-        let imported = a.as_ref().map(|(it, _)| ([&prepare(&view(it), 9), view(it).payload()].concat().into(), false));
+        let imported =
+            a.as_ref().map(|(it, _)| ([&prepare(&view(it), 9, 0), view(it).payload()].concat().into(), false));
         let aborted = a.clone().map(|(bytes, _)| (bytes, true));
         for is_compacted in [false, true] {
             assert_eq!(run(is_compacted, &[[a.clone(), imported.clone()]]), "");

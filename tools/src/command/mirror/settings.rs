@@ -20,7 +20,17 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::frame::encode_request;
 
 use super::remote::{Error, RESOURCES_PER_REQUEST, Remote, Result};
-use crate::output::count;
+use crate::output::{count, notice};
+
+pub(super) fn describe_acl(acl: &AclBinding) -> String {
+    let AclBinding { resource_type, pattern_type, name, principal, host, operation, permission } = acl;
+    format!("{permission} {principal:?} from {host:?} to {operation} {pattern_type} {resource_type} {name:?}")
+}
+
+fn describe_quota(quota: &Quota) -> String {
+    let parts = quota.entity.iter().map(|(kind, name)| format!("{kind} {}", name.as_deref().unwrap_or("<default>")));
+    format!("the quota of {}", parts.collect::<Vec<_>>().join(", "))
+}
 
 /// The ACLs of both clusters.
 #[derive(Debug, Default)]
@@ -49,7 +59,7 @@ impl Acls {
     }
 
     /// Creates the source's ACLs on the target, and deletes those that the source had in `previous` but has no longer.
-    pub(super) fn apply(&self, previous: &Self, target: &mut Remote) -> Result<()> {
+    pub(super) fn apply(&mut self, previous: &Self, target: &mut Remote) -> Result<()> {
         let missing: Vec<_> = self.source.difference(&self.target).cloned().collect();
         for acls in missing.chunks(RESOURCES_PER_REQUEST) {
             target.call_checked(acls::create_acls(acls.to_vec()), acls::decode_create_acls)?;
@@ -58,13 +68,17 @@ impl Acls {
         let revoked: Vec<_> = previous.source.difference(&self.source).cloned().collect();
         for acls in revoked.chunks(RESOURCES_PER_REQUEST) {
             target.call_checked(acls::delete_acls(acls.to_vec()), acls::decode_delete_acls)?;
+            for acl in acls {
+                self.target.remove(acl);
+                notice(format_args!("deleted the ACL {}, as the source has", describe_acl(acl)));
+            }
         }
         Ok(())
     }
 }
 
-/// The settings that are copied at cutover. Quotas could otherwise throttle the copy.
-#[derive(Debug)]
+/// The settings that a migration copies at cutover. Quotas could otherwise throttle the copy.
+#[derive(Debug, PartialEq)]
 pub(super) struct Settings {
     pub(super) quotas: Vec<Quota>,
     /// The overrides of groups and client metrics subscriptions.
@@ -88,6 +102,20 @@ impl Settings {
         Ok(Self { quotas, configs })
     }
 
+    fn subjects(&self) -> BTreeSet<String> {
+        let mut subjects: BTreeSet<_> =
+            self.configs.iter().map(|(it, change)| format!("{} of {}", change.name, it.name)).collect();
+        for quota in &self.quotas {
+            subjects.extend(quota.values.iter().map(|(key, _)| format!("{key} in {}", describe_quota(quota))));
+        }
+        subjects
+    }
+
+    /// Describes the settings that the source no longer has. The target keeps them.
+    pub(super) fn removals_since(&self, previous: &Self) -> Vec<String> {
+        previous.subjects().difference(&self.subjects()).map(|subject| format!("the deletion of {subject}")).collect()
+    }
+
     /// Returns descriptions of the settings that the target rejects as invalid.
     pub(super) fn apply(&self, target: &mut Remote) -> Result<Vec<String>> {
         let mut results = Vec::new();
@@ -98,9 +126,7 @@ impl Settings {
         }
 
         for quota in &self.quotas {
-            let parts =
-                quota.entity.iter().map(|(kind, name)| format!("{kind} {}", name.as_deref().unwrap_or("<default>")));
-            let subject = format!("the quota of {}", parts.collect::<Vec<_>>().join(", "));
+            let subject = describe_quota(quota);
             results.push((subject, target.call(quotas::set_quota(quota.clone()), quotas::decode_set_quota)?));
         }
 

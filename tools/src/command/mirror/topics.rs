@@ -6,14 +6,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use corelog_client::admin::{self, ApiError, ConfigChange, ConfigEntry, NewTopic, Resource, TopicDescription};
 use corelog_client::log_copy::Partition;
-use corelog_client::migration::MigrationState;
+use corelog_client::migration::{self, MigrationState};
 use corelog_wire::api::create_topics::CreateTopicsResponse;
 use corelog_wire::api::describe_configs::{TOPIC_RESOURCE, TOPIC_SOURCE};
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::mirror::{Fork, MirrorState, Phase, STATE_CONFIG};
 use corelog_wire::record_batch::import::{ACTIVE_CONFIG, SOURCE_CONFIG};
 
 use super::end_offsets::EndOffsets;
 use super::remote::{Error, RESOURCES_PER_REQUEST, Remote, Result};
+use super::transition::{forked, is_writable, successor};
+use crate::output::notice;
 use crate::requests::{config_change, topic_resource};
 
 /// Broker-owned topics that not every Kafka version marks as internal.
@@ -33,6 +36,7 @@ const INHERITED_KEYS: [&str; 9] = [
     "retention.ms",
 ];
 
+type ConfigsByTopic = BTreeMap<String, Vec<ConfigEntry>>;
 type Configs = BTreeMap<String, String>;
 
 /// The relation of a source topic to the target.
@@ -57,6 +61,8 @@ pub(super) struct Topic {
     /// The overrides that the target should have, without the migration's own.
     pub(super) configs: Configs,
     changes: Vec<ConfigChange>,
+    /// The target's.
+    mirror: MirrorState,
     is_compacted: bool,
 }
 
@@ -66,6 +72,22 @@ pub(super) struct Pair {
     pub(super) source: Partition,
     pub(super) target: Partition,
     pub(super) is_compacted: bool,
+    /// The target's mirror epoch.
+    pub(super) epoch: u32,
+}
+
+/// A selected topic of one cluster.
+pub(super) struct Described {
+    pub(super) description: TopicDescription,
+    /// Its own `CLUSTER_ID:TOPIC_ID`.
+    pub(super) identity: String,
+    /// The identity of the topic from which it was copied, or empty.
+    pub(super) source: String,
+    /// Whether it accepts only imports.
+    pub(super) is_active: bool,
+    pub(super) state: MirrorState,
+    /// Its `delete.retention.ms`, if it is compacted.
+    pub(super) tombstone_retention_ms: Option<i64>,
 }
 
 #[derive(Debug, Default)]
@@ -73,6 +95,10 @@ pub(super) struct Plan {
     pub(super) topics: Vec<Topic>,
     /// Descriptions of the topics and configs that are not copied.
     pub(super) omitted: BTreeSet<String>,
+    /// The reasons for which a standing mirror leaves topics out.
+    pub(super) problems: BTreeSet<String>,
+    /// Whether the target has taken over from the source, which then may change nothing but the remaining copies.
+    pub(super) is_source_replaced: bool,
     /// Whether a partition of the source's `__consumer_offsets` is offline, which hides its groups.
     pub(super) has_offline_groups: bool,
     source_cluster: String,
@@ -84,6 +110,9 @@ pub(super) struct Planner {
     pub(super) included: Vec<String>,
     pub(super) excluded: Vec<String>,
     pub(super) replication_factor: Option<usize>,
+    pub(super) is_standing: bool,
+    /// The id of the source in the first plan.
+    pub(super) source_cluster: Option<String>,
     /// The target's objection, if any, to each config key and value tried so far.
     pub(super) objections: BTreeMap<(String, String), Option<ApiError>>,
 }
@@ -94,17 +123,31 @@ pub(super) fn partitions_of(topic: &TopicDescription) -> Vec<Partition> {
 }
 
 /// Returns whether `pattern` is `name`, or a prefix of it followed by `*`.
-pub(super) fn matches(pattern: &str, name: &str) -> bool {
+fn matches(pattern: &str, name: &str) -> bool {
     pattern.strip_suffix('*').map_or(name == pattern, |prefix| name.starts_with(prefix))
 }
 
-fn value_of<'a>(entries: &'a [ConfigEntry], key: &str) -> &'a str {
+pub(super) fn value_of<'a>(entries: &'a [ConfigEntry], key: &str) -> &'a str {
     entries.iter().find(|entry| entry.name == key).and_then(|entry| entry.value.as_deref()).unwrap_or_default()
 }
 
-/// Returns whether none of these topics of the target is cut over.
-pub(super) fn are_read_only(target: &mut Remote, names: &[&str]) -> Result<bool> {
-    Ok(target.configs(TOPIC_RESOURCE, names)?.values().all(|entries| MigrationState::of(entries).is_active))
+fn is_compacted(entries: &[ConfigEntry]) -> bool {
+    value_of(entries, "cleanup.policy").contains("compact")
+}
+
+/// Returns whether all these topics of the target still follow their source.
+pub(super) fn are_following(target: &mut Remote, names: &[&str]) -> Result<bool> {
+    let configs = target.configs(TOPIC_RESOURCE, names)?;
+    let mut states = configs.values().map(|entries| MigrationState::of(entries));
+    Ok(states.all(|state| state.is_active && state.mirror.phase == Phase::Following))
+}
+
+/// Returns the change that gives a topic a state, and optionally a source. It fails if the topic has a later state.
+pub(super) fn state_change(topic: &str, state: &MirrorState, source: Option<&str>) -> (Resource, Vec<ConfigChange>) {
+    let active = if is_writable(state.phase) { None } else { Some("true") };
+    let mut changes = vec![config_change(STATE_CONFIG, Some(&state.to_string())), config_change(ACTIVE_CONFIG, active)];
+    changes.extend(source.map(|source| config_change(SOURCE_CONFIG, Some(source))));
+    (topic_resource(topic), changes)
 }
 
 /// Builds a request that only validates a topic with these configs.
@@ -124,8 +167,8 @@ fn defaults(target: &mut Remote) -> Result<Configs> {
         Ok(Ok(configs.map(|config| (config.name.to_owned(), config.value.unwrap_or_default().to_owned())).collect()))
     })?;
 
-    if !defaults.contains_key(ACTIVE_CONFIG) {
-        return Err(target.fatal("it must be Corelog 0.2 or later, and allow DescribeConfigs on all topics"));
+    if !defaults.contains_key(STATE_CONFIG) {
+        return Err(target.fatal("it must be Corelog 0.5 or later, and allow DescribeConfigs on all topics"));
     }
     Ok(defaults)
 }
@@ -138,10 +181,87 @@ impl Planner {
             && !(topic.is_internal || BROKER_TOPICS.contains(&name) || self.excluded.iter().any(matches))
     }
 
+    /// Fails if `--topic` names none of `names`, or if `needs_topics` and there are none. `kind` qualifies "topic".
+    pub(super) fn check_selection(
+        &self,
+        remote: &Remote,
+        names: &[&str],
+        needs_topics: bool,
+        kind: &str,
+    ) -> Result<()> {
+        // While following, a pattern may be meant for topics that are created later.
+        for pattern in &self.included {
+            let is_used = names.iter().any(|name| matches(pattern, name));
+            if !is_used && (needs_topics || !pattern.ends_with('*')) {
+                return Err(
+                    remote.fatal(format_args!("{kind}topic {pattern} does not exist, or is internal or excluded"))
+                );
+            }
+        }
+
+        if needs_topics && names.is_empty() {
+            return Err(remote.fatal(format_args!("it has no {kind}topics, or all are internal or excluded")));
+        }
+        Ok(())
+    }
+
+    /// Returns the selected topics of one cluster by name, without those that hold saved records.
+    pub(super) fn describe(&self, remote: &mut Remote) -> Result<BTreeMap<String, Described>> {
+        let cluster = remote.describe()?.id;
+        let mut topics = remote.call(admin::describe_topics(None), admin::decode_describe_topics)?;
+        topics.retain(|topic| self.is_selected(topic));
+        let configs = remote.configs(TOPIC_RESOURCE, &topics.iter().map(|it| &*it.name).collect::<Vec<_>>())?;
+
+        let mut all = BTreeMap::new();
+        for description in topics {
+            remote.check(&description.name, description.error)?;
+            let entries = &configs[&description.name];
+            let MigrationState { is_active, source, mirror: state, .. } = MigrationState::of(entries);
+            if state.phase == Phase::Saved {
+                continue;
+            }
+
+            let retention_ms = value_of(entries, "delete.retention.ms").parse().unwrap_or(0);
+            let topic = Described {
+                identity: format!("{cluster}:{}", description.id),
+                description,
+                source: source.to_owned(),
+                is_active,
+                state,
+                tombstone_retention_ms: is_compacted(entries).then_some(retention_ms),
+            };
+            all.insert(topic.description.name.clone(), topic);
+        }
+        Ok(all)
+    }
+
+    /// Returns the evidence that the target has taken over from the source. Each cluster is its id and topic configs.
+    fn find_takeover(&self, source: (&str, &ConfigsByTopic), target: (&str, &ConfigsByTopic)) -> Option<String> {
+        for (name, entries) in target.1 {
+            let state = MigrationState::of(entries);
+            let has_taken_over = match state.mirror.phase {
+                Phase::Fencing | Phase::Aborting | Phase::FailedOver => true,
+                // A migration goes on after the cutover of its first stage.
+                _ => self.is_standing && !state.is_active,
+            };
+            if has_taken_over && state.source_cluster() == source.0 {
+                return Some(format!("topic {name} was failed over or cut over to the target"));
+            }
+        }
+
+        for (name, entries) in source.1 {
+            let state = MigrationState::of(entries);
+            if state.is_active && state.source_cluster() == target.0 {
+                return Some(format!("topic {name} is mirrored in the other direction"));
+            }
+        }
+        None
+    }
+
     /// Compares the clusters.
     ///
     /// # Errors
-    /// Fatal if a target topic has other records, or cannot be created.
+    /// Fatal in a migration if a target topic has other records, or cannot be created.
     pub(super) fn plan(&mut self, source: &mut Remote, target: &mut Remote) -> Result<Plan> {
         let source_cluster = source.describe()?.id;
         // A broker that is down must not lower the replication factor.
@@ -149,6 +269,9 @@ impl Planner {
             target.call_checked(admin::describe_cluster_with_fenced(), admin::decode_describe_cluster)?;
         if source_cluster == target_cluster.id {
             return Err(Error::Fatal(format!("the source and the target have the same cluster id, {source_cluster}")));
+        }
+        if *self.source_cluster.get_or_insert_with(|| source_cluster.clone()) != source_cluster {
+            return Err(source.fatal(format_args!("it has been replaced by another cluster, {source_cluster}")));
         }
         let defaults = defaults(target)?;
 
@@ -167,6 +290,18 @@ impl Planner {
         let target_configs = target.configs(TOPIC_RESOURCE, &targets.keys().map(|it| &**it).collect::<Vec<_>>())?;
 
         let mut plan = Plan { source_cluster, has_offline_groups, ..Plan::default() };
+        if let Some(evidence) =
+            self.find_takeover((&plan.source_cluster, &source_configs), (&target_cluster.id, &target_configs))
+        {
+            let remedy = "see --fail-back of `corelog mirror`, or --exclude";
+            let message = format!("{evidence}, so no new topics, ACLs or quotas are copied; {remedy}");
+            if !self.is_standing {
+                return Err(Error::Fatal(message));
+            }
+            plan.problems.insert(message);
+            plan.is_source_replaced = true;
+        }
+
         let mut conflicts = Vec::new();
         for source in sources {
             let entries = &source_configs[&source.name];
@@ -179,8 +314,24 @@ impl Planner {
                 Some(_) if migration.is_active => State::Copying,
                 Some(_) => State::CutOver,
             };
+            let origin = MigrationState::of(entries);
+            let is_following = state == State::Copying && migration.mirror.phase == Phase::Following;
+            if origin.mirror.phase == Phase::Saved || (plan.is_source_replaced && !is_following) {
+                continue;
+            }
+
             if let Some(existing) = &existing {
-                conflicts.extend(find_conflict(target, &source, existing, state, migration.source)?);
+                // Deleting a former primary's topic, as other conflicts require, would lose its diverged records.
+                let is_former_primary =
+                    state == State::Empty && origin.source == format!("{}:{}", target_cluster.id, existing.id);
+                if is_former_primary || (state == State::Copying && !is_following) {
+                    plan.problems.insert(format!("topic {} needs `corelog mirror --fail-back`", source.name));
+                    continue;
+                }
+                if let Some(conflict) = find_conflict(target, &source, existing, state, migration.source)? {
+                    conflicts.push(conflict);
+                    continue;
+                }
             }
 
             let configs = self.wanted_configs(target, &source.name, entries, &defaults, &mut plan.omitted)?;
@@ -188,7 +339,8 @@ impl Planner {
             plan.topics.push(Topic {
                 replication_factor,
                 changes: config_changes(current, &configs),
-                is_compacted: value_of(entries, "cleanup.policy").contains("compact"),
+                is_compacted: is_compacted(entries),
+                mirror: migration.mirror,
                 source,
                 target: existing,
                 state,
@@ -198,7 +350,13 @@ impl Planner {
         }
         if !conflicts.is_empty() {
             let remedy = "delete these topics from the target, or leave them out with --exclude";
-            return Err(target.fatal(format_args!("topic {}; {remedy}", conflicts.join("; topic "))));
+            plan.problems.insert(format!("topic {}; {remedy}", conflicts.join("; topic ")));
+        }
+        if !self.is_standing {
+            if !plan.problems.is_empty() {
+                return Err(target.fatal(Vec::from_iter(plan.problems).join("; ")));
+            }
+            plan.create_topics(target, true)?;
         }
 
         // The remaining topics of the target are not in the source.
@@ -206,9 +364,10 @@ impl Planner {
             let migration = MigrationState::of(&target_configs[name]);
             if migration.is_active && migration.source.starts_with(&plan.source_cluster) {
                 plan.omitted.insert(format!("the deletion of topic {name}, whose copy stays read-only"));
+                plan.problems
+                    .insert(format!("the source has deleted topic {name}; delete its copy, or keep it with --exclude"));
             }
         }
-        plan.create_topics(target, true)?;
         Ok(plan)
     }
 
@@ -240,7 +399,7 @@ impl Planner {
         for ConfigEntry { name, value, source, .. } in entries {
             let Some(value) = value else { continue };
             let is_inherited = INHERITED_KEYS.contains(&name.as_str()) && defaults.get(name) != Some(value);
-            let is_migration_state = name == ACTIVE_CONFIG || name == SOURCE_CONFIG;
+            let is_migration_state = migration::CONFIGS.contains(&name.as_str());
             if is_migration_state || (*source != TOPIC_SOURCE && !is_inherited) {
                 continue;
             }
@@ -351,7 +510,7 @@ impl Plan {
         for topic in self.in_state(State::Copying) {
             let Some(target) = &topic.target else { continue };
             for (source, target) in partitions_of(&topic.source).into_iter().zip(partitions_of(target)) {
-                pairs.push(Pair { source, target, is_compacted: topic.is_compacted });
+                pairs.push(Pair { source, target, is_compacted: topic.is_compacted, epoch: topic.mirror.epoch });
             }
         }
         pairs
@@ -360,16 +519,32 @@ impl Plan {
     /// Creates the topics and partitions, makes them read-only, and sets their configs.
     pub(super) fn apply(&self, target: &mut Remote) -> Result<()> {
         let mut changes = Vec::new();
-        for topic in self.in_state(State::Copying) {
-            changes.push((topic_resource(&topic.source.name), topic.changes.clone()));
+        for topic in self.in_state(State::Copying).filter(|topic| !topic.changes.is_empty()) {
+            // Repeating the state fences this change if the topic has been failed over since the plan.
+            let fence = config_change(STATE_CONFIG, Some(&topic.mirror.to_string()));
+            changes.push((topic_resource(&topic.source.name), [&topic.changes[..], &[fence]].concat()));
+            for removed in topic.changes.iter().filter(|change| change.value.is_none()) {
+                notice(format_args!(
+                    "deleting {} of topic {}, which the source lacks",
+                    removed.name, topic.source.name
+                ));
+            }
         }
         for topic in self.in_state(State::Empty) {
-            let own = self.migration_configs(topic).map(|(name, value)| config_change(&name, Some(&value)));
-            changes.push((topic_resource(&topic.source.name), [&topic.changes[..], &own].concat()));
+            let is_new = topic.mirror.epoch == 0;
+            let state =
+                if is_new { MirrorState::default() } else { successor(&topic.mirror, Phase::Following, Vec::new()) };
+            let (resource, own) = state_change(&topic.source.name, &state, Some(&self.identity(&topic.source)));
+            changes.push((resource, [&topic.changes[..], &own].concat()));
         }
-        alter_configs(target, changes)?;
-        self.create_topics(target, false)?;
 
+        // A change that the target rejects does not hold up the others.
+        let altered = alter_configs(target, changes);
+        let created = self.create_topics(target, false);
+        self.create_partitions(target).and(altered).and(created)
+    }
+
+    fn create_partitions(&self, target: &mut Remote) -> Result<()> {
         for Topic { source, .. } in self.topics.iter().filter(|topic| topic.lacks_partitions()) {
             let call = admin::create_partitions(vec![(source.name.clone(), source.partitions.len() as i32)], false);
             for outcome in target.call(call, admin::decode_create_partitions)? {
@@ -392,34 +567,35 @@ impl Plan {
         });
 
         // One at a time, because a request may create only a limited number of partitions.
+        let mut outcome = Ok(());
         for topic in new {
             for created in target.call(admin::create_topics(vec![topic], validate_only), admin::decode_create_topics)? {
-                created.result.map_err(|rejection| match rejection.error {
+                let result = created.result.map_err(|rejection| match rejection.error {
                     ErrorCode::TOPIC_ALREADY_EXISTS => target.transient(rejection),
                     _ => target.rejected(format_args!("cannot create topic {}", created.name), &rejection),
-                })?;
+                });
+                outcome = outcome.and(result);
             }
         }
-        Ok(())
+        outcome
     }
 
     /// Makes the topics writable and stores `ends`, the end offsets of [`Self::pairs`]. Returns the number of topics.
-    pub(super) fn cut_over(&mut self, target: &mut Remote, ends: &[i64]) -> Result<usize> {
+    pub(super) fn cut_over(&mut self, target: &mut Remote, ends: &[i64], cutover_ms: i64) -> Result<usize> {
         let mut changes = Vec::new();
         let mut all_ends = Vec::new();
         let mut remaining = ends;
         for topic in self.in_state(State::Copying) {
             let ends = remaining.split_off(..topic.source.partitions.len()).expect("every partition is copied");
+            let state = forked(&topic.mirror, Phase::CutOver, ends.iter().copied().map(Fork::at).collect(), cutover_ms);
             let ends = EndOffsets::new(ends);
             let source = format!("{}@{ends}", self.identity(&topic.source));
-            changes.push((
-                topic_resource(&topic.source.name),
-                vec![config_change(ACTIVE_CONFIG, None), config_change(SOURCE_CONFIG, Some(&source))],
-            ));
+            changes.push(state_change(&topic.source.name, &state, Some(&source)));
             all_ends.push(ends);
         }
         assert!(remaining.is_empty(), "only the partitions of the plan are copied");
-        alter_configs(target, changes)?;
+        // A retry would have the same outdated epoch.
+        alter_configs_or(target, changes, Error::Fatal)?;
 
         // A new plan could miss the change, because a broker of the target may lag.
         let count = all_ends.len();
@@ -431,12 +607,23 @@ impl Plan {
     }
 }
 
-fn alter_configs(target: &mut Remote, mut changes: Vec<(Resource, Vec<ConfigChange>)>) -> Result<()> {
-    changes.retain(|(_, changes)| !changes.is_empty());
+pub(super) fn alter_configs(target: &mut Remote, changes: Vec<(Resource, Vec<ConfigChange>)>) -> Result<()> {
+    alter_configs_or(target, changes, Error::Transient)
+}
+
+/// `if_stale` makes the error for a topic whose mirror state another process has changed.
+fn alter_configs_or(
+    target: &mut Remote,
+    changes: Vec<(Resource, Vec<ConfigChange>)>,
+    if_stale: fn(String) -> Error,
+) -> Result<()> {
     for changes in changes.chunks(RESOURCES_PER_REQUEST) {
         let call = admin::alter_configs(changes.to_vec(), false);
-        for (resource, result) in target.call(call, admin::decode_alter_configs)? {
-            result.map_err(|rejection| target.rejected(format_args!("configs of {}", resource.name), &rejection))?;
+        for (Resource { name, .. }, result) in target.call(call, admin::decode_alter_configs)? {
+            result.map_err(|rejection| match rejection.error {
+                ErrorCode::INVALID_UPDATE_VERSION => if_stale(format!("target: the state of topic {name} has changed")),
+                _ => target.rejected(format_args!("configs of {name}"), &rejection),
+            })?;
         }
     }
     Ok(())

@@ -1,0 +1,199 @@
+//! `--fail-over` and `--fail-back`: takes the steps of [`super::transition`] for all selected topics together.
+//!
+//! Both change only the target. A topic whose partitions are offline does not delay the others.
+
+use std::collections::BTreeMap;
+use std::time::Instant;
+
+use corelog_wire::mirror::{MirrorState, Phase};
+
+use super::logs::{self, LogEnd, now_ms};
+use super::remote::{Bounds, Error, RETRY_AFTER, Remote, Result, print, warn_if_lasting};
+use super::topics::{Described, Planner, alter_configs, partitions_of, state_change};
+use super::transition::{self, Step, is_switching, successor};
+use super::{divergence, groups};
+use crate::output::count;
+
+/// Repeats `round` until it returns a value or a fatal error.
+fn repeat<T>(target: &mut Remote, mut round: impl FnMut(&mut Remote) -> Result<Option<T>>) -> Result<T> {
+    let mut since = Instant::now();
+    loop {
+        match round(target) {
+            Ok(Some(value)) => return Ok(value),
+            Ok(None) => since = Instant::now(),
+            Err(Error::Transient(message)) => {
+                warn_if_lasting(since, &message);
+                target.pause(RETRY_AFTER);
+            }
+            Err(error) => return Err(error),
+        }
+    }
+}
+
+/// Fails with the reasons for which topics were left as they are, if there are any.
+fn check_refusals(refusals: &[String]) -> Result<()> {
+    if refusals.is_empty() { Ok(()) } else { Err(Error::Fatal(refusals.join("; "))) }
+}
+
+/// Makes the target's copies writable, without contacting their source.
+pub(super) fn fail_over(planner: &Planner, target: &mut Remote) -> Result<()> {
+    let topics = repeat(target, |target| {
+        let mut topics = planner.describe(target)?;
+        topics.retain(|_, topic| !topic.source.is_empty());
+        planner.check_selection(target, &topics.keys().map(|it| &**it).collect::<Vec<_>>(), true, "mirrored ")?;
+
+        let mut changes = Vec::new();
+        let mut switching = Vec::new();
+        for (name, topic) in topics.iter().filter(|(_, it)| it.is_active && it.state.phase != Phase::Saving) {
+            if is_switching(topic.state.phase) {
+                switching.push((topic, None));
+            } else {
+                changes.push(state_change(name, &successor(&topic.state, Phase::Fencing, Vec::new()), None));
+            }
+        }
+        if changes.is_empty() && switching.is_empty() {
+            return Ok(Some(topics));
+        }
+
+        alter_configs(target, changes)?;
+        advance(None, target, &switching)?;
+        Ok(None)
+    })?;
+
+    let mut refusals = Vec::new();
+    for (name, _) in topics.iter().filter(|(_, topic)| topic.is_active) {
+        refusals.push(format!("topic {name} has only begun to fail back; see docs/mirroring.md"));
+    }
+    let failed_over: Vec<_> = topics.values().filter(|topic| topic.state.phase == Phase::FailedOver).collect();
+    let mut lines = Vec::new();
+    for topic in &failed_over {
+        for (index, fork) in topic.state.forks.iter().enumerate().filter(|(_, fork)| fork.open > 0) {
+            let transactions = count(fork.open.into(), "transaction");
+            lines.push(format!(
+                "{}-{index}: aborted {transactions}, from offset {}",
+                topic.description.name, fork.stable
+            ));
+        }
+    }
+    lines.push(format!("failed over {}", count(failed_over.len() as u64, "topic")));
+    print(lines)?;
+    check_refusals(&refusals)
+}
+
+/// Returns the reason that `former` must not become a copy of `primary`, which was copied from it.
+fn fail_back_refusal(primary: &Described, former: &Described) -> Option<&'static str> {
+    if primary.is_active {
+        Some("has not been failed over or cut over to the source")
+    } else if former.source == primary.identity && former.state.epoch > primary.state.epoch {
+        Some("was last made writable in the target; swap --from and --bootstrap")
+    } else if former.is_active {
+        Some("is the copy of another topic")
+    } else if !transition::is_writable(primary.state.phase) || primary.state.forks.is_empty() {
+        Some("has no record of its fork; delete it from the target to copy it anew")
+    } else if former.description.partitions.len() > primary.description.partitions.len() {
+        Some("has more partitions than in the source; add them there")
+    } else {
+        None
+    }
+}
+
+/// Turns the topics of a former primary, the target, into copies of those that have replaced them.
+pub(super) fn fail_back(planner: &Planner, source: &mut Remote, target: &mut Remote) -> Result<()> {
+    // The source is far away and does not change, so it is read again only after an error.
+    let mut known = None;
+    let refusals = repeat(target, |target| {
+        let primaries = known.take().map_or_else(|| planner.describe(source), Ok)?;
+        let formers = planner.describe(target)?;
+        planner.check_selection(target, &formers.keys().map(|it| &**it).collect::<Vec<_>>(), true, "")?;
+
+        let mut changes = Vec::new();
+        let mut switching = Vec::new();
+        let mut refusals = Vec::new();
+        let mut lines = Vec::new();
+        let mut following = 0;
+        for (name, former) in &formers {
+            let Some(primary) = primaries.get(name) else {
+                lines.push(format!("topic {name} is only in the target, and stays as it is"));
+                continue;
+            };
+
+            let is_copy = former.is_active && former.source == primary.identity;
+            if is_copy && former.state.phase == Phase::Following {
+                following += 1;
+            } else if is_copy && matches!(former.state.phase, Phase::Saving | Phase::Truncating) {
+                switching.push((former, Some(primary)));
+            } else if primary.source != former.identity {
+                refusals.push(format!("topic {name} of the source was not copied from the target"));
+            } else if let Some(reason) = fail_back_refusal(primary, former) {
+                refusals.push(format!("topic {name} {reason}"));
+            } else {
+                let state =
+                    transition::begin_fail_back(&former.state, &primary.state, former.description.partitions.len());
+                changes.push(state_change(name, &state, Some(&primary.identity)));
+            }
+        }
+        if changes.is_empty() && switching.is_empty() {
+            lines.push(format!("{} can follow the source", count(following, "topic")));
+            print(lines)?;
+            return Ok(Some(refusals));
+        }
+
+        alter_configs(target, changes)?;
+        advance(Some(source), target, &switching)?;
+        known = Some(primaries);
+        Ok(None)
+    })?;
+    check_refusals(&refusals)
+}
+
+/// Takes one step for each topic of the target whose logs can be read. Each comes with its new primary, if it fails back.
+fn advance(
+    mut source: Option<&mut Remote>,
+    target: &mut Remote,
+    topics: &[(&Described, Option<&Described>)],
+) -> Result<()> {
+    let mut partitions = Vec::new();
+    for (topic, _) in topics {
+        partitions.extend(partitions_of(&topic.description).into_iter().map(|it| (it, topic.state.epoch)));
+    }
+    let mut ends = logs::read_ends(target, &partitions).into_iter();
+
+    let mut outcome = Ok(());
+    let mut changes = Vec::new();
+    let mut undecided = Vec::new();
+    let mut finished = BTreeMap::new();
+    for (topic, primary) in topics {
+        let logs: Vec<_> = ends.by_ref().take(topic.description.partitions.len()).collect();
+        let mut step = |logs: Vec<LogEnd>| -> Result<Option<MirrorState>> {
+            let forks: Vec<_> = logs.iter().map(LogEnd::fork).collect();
+            Ok(match transition::next_step(&topic.state, &forks, now_ms()).expect("the topic is switching") {
+                Step::Enter(state) => Some(state),
+                Step::Save => {
+                    let (source, primary) = source.as_deref_mut().zip(*primary).expect("only a fail-back saves");
+                    Some(divergence::save(source, primary, target, topic, &logs)?)
+                }
+                Step::Abort => {
+                    undecided.extend(logs);
+                    None
+                }
+                Step::Finish(state) => {
+                    for LogEnd { partition, start, end, .. } in logs {
+                        finished.insert((partition.topic, partition.index), Bounds { start, stable: end, end });
+                    }
+                    Some(state)
+                }
+            })
+        };
+        match logs.into_iter().collect::<Result<_>>().and_then(&mut step) {
+            Ok(state) => changes.extend(state.map(|state| state_change(&topic.description.name, &state, None))),
+            Err(error) => outcome = Err(error),
+        }
+    }
+
+    if !finished.is_empty() {
+        groups::limit(target, &finished)?;
+    }
+    alter_configs(target, changes)?;
+    logs::abort_transactions(target, &undecided)?;
+    outcome
+}
