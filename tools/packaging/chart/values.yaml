@@ -30,6 +30,20 @@ config: {}
 schemaRegistry: {enabled: false}
 httpGateway: {enabled: false}
 
+# Makes this cluster a standby of another one. See docs/mirroring.md.
+mirror:
+  # The source's bootstrap brokers, separated by commas. Without them, no mirror runs.
+  from: ""
+  replicas: 2
+  # An existing secret with the client properties source.properties and target.properties, and the files that they name.
+  # It is mounted at /etc/corelog/mirror.
+  secretName: ""
+  # Further options of `corelog mirror`.
+  extraArgs: []
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+    limits: {memory: 1Gi}
+
 # Further options of `corelog start`, and variables in the format of a container's `env` and `envFrom`.
 extraArgs: []
 extraEnv: []

@@ -210,6 +210,16 @@ def test_manifests():
             raise AssertionError(f"{values} is accepted")
 
 
+def test_mirror_manifests():
+    assert "Deployment" not in render({})
+    manifests = render(SECURED | {"mirror": {"from": "a:9092,b:9092", "secretName": "clients"}})
+    pod = manifests["Deployment"]["spec"]["template"]
+    assert "--from=a:9092,b:9092" in pod["spec"]["containers"][0]["args"]
+    assert pod["spec"]["volumes"][0]["secret"] == {"secretName": "clients"}
+    assert pod["metadata"]["labels"] == manifests["PodMonitor"]["spec"]["selector"]["matchLabels"]
+    assert pod["metadata"]["labels"] != manifests["Service"]["spec"]["selector"], "clients would connect to the mirror"
+
+
 def test_single_node():
     (pod,) = install(SMALL | EXTENDED | {"replicas": 1})
     run(CORELOG, "produce", "events", "--bootstrap", DOMAIN, input="hello\n")
@@ -290,7 +300,7 @@ run("mount", "--bind", WORK / "hosts", "/etc/hosts")
 add_bridge()
 NUMBERS = itertools.count(1)
 SECRETS = create_secrets()
-for test in [test_manifests, test_single_node, test_rolling_update]:
+for test in [test_manifests, test_mirror_manifests, test_single_node, test_rolling_update]:
     print("==", test.__name__, flush=True)
     test()
 print("== passed")

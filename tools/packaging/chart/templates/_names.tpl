@@ -13,6 +13,11 @@ app.kubernetes.io/name: corelog
 app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end }}
 
+{{- define "corelog.mirrorSelector" -}}
+app.kubernetes.io/name: corelog-mirror
+app.kubernetes.io/instance: {{ .Release.Name | quote }}
+{{- end }}
+
 {{- define "corelog.metadata" -}}
 name: {{ include "corelog.name" . }}
 namespace: {{ .Release.Namespace | quote }}

@@ -15,6 +15,13 @@ spec:
             matchLabels:
               {{- include "corelog.selector" . | nindent 14 }}
       ports: [{port: 9092}, {port: 9093}]
+    {{- if .Values.mirror.from }}
+    - from:
+        - podSelector:
+            matchLabels:
+              {{- include "corelog.mirrorSelector" . | nindent 14 }}
+      ports: [{port: 9092}]
+    {{- end }}
     {{- /* A rule with an empty list of peers would admit everyone. */}}
     {{- with .Values.networkPolicy.clients }}
     - from: {{ toJson . }}
