@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Pins MirrorMaker 2, for perf/suites/from-kafka.yaml. -->
+<!-- Pins MirrorMaker 2, for perf/suites/from-kafka.yaml and standby.py. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>corelog</groupId>
