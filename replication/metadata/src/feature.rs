@@ -15,6 +15,8 @@ pub enum Feature {
     BatchRepair,
     /// The call that returns a consumer's lag as a time.
     TimeLag,
+    /// Mirror epochs above 0, and the `TruncateLogs` record.
+    MirrorEpochs,
 }
 
 impl Feature {
@@ -22,7 +24,12 @@ impl Feature {
     #[must_use]
     pub fn peer_version(self) -> u16 {
         match self {
-            Self::LogRecovery | Self::TypedMetadata | Self::ShareStateOwners | Self::BatchRepair | Self::TimeLag => 5,
+            Self::LogRecovery
+            | Self::TypedMetadata
+            | Self::ShareStateOwners
+            | Self::BatchRepair
+            | Self::TimeLag
+            | Self::MirrorEpochs => 5,
         }
     }
 }
