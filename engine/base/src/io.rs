@@ -935,6 +935,18 @@ pub struct FileSystem {
     pub device: u64,
     /// Whether [`Step::SyncAll`] can replace a sync of each file.
     pub has_reliable_syncfs: bool,
+    /// The device operations of a small durable write to blocks that were written before.
+    pub overwrite_operations: u64,
+    /// The same for preallocated blocks, whose first write the file system must log.
+    pub first_write_operations: u64,
+}
+
+impl FileSystem {
+    /// Returns a file system on `device` for which a durable write is a write, a log record and a cache flush.
+    #[must_use]
+    pub const fn on(device: u64) -> Self {
+        Self { device, has_reliable_syncfs: true, overwrite_operations: 3, first_write_operations: 3 }
+    }
 }
 
 /// Blocking execution of [`Step`]s, for recovery and offline tools.
@@ -956,6 +968,6 @@ pub trait Disk {
 
     /// Describes the file system of a log directory. By default, all are on the same one.
     fn file_system(&self, _log_dir: u8) -> FileSystem {
-        FileSystem { device: 0, has_reliable_syncfs: true }
+        FileSystem::on(0)
     }
 }

@@ -25,6 +25,7 @@ use nix::sys::stat::Mode;
 use slab::Slab;
 
 use super::crash_points::{self, Phase};
+use super::ext4;
 use super::open_file::OpenFile;
 use super::path::{checked_dir_path, checked_path};
 use super::ring::{Dispatch, FileOp, Op, Quiesced, Ring, Token};
@@ -40,6 +41,8 @@ const DURABLE_BYTES_MAX: usize = 1 << 30;
 const OFFLOADED_READ_BYTES_MIN: usize = 64 << 10;
 /// Further reads start in the reactor, so that commits still find a worker.
 const OFFLOADED_READS_MAX: usize = 64;
+/// After a read for a client, this many files get [`ext4::precache_extents`]. Without readers, a write would not wait long.
+const PRECACHES_PER_READ: u32 = 256;
 /// Permissions of new files, before the umask.
 pub(crate) const FILE_MODE: u32 = 0o644;
 /// As [`FILE_MODE`], for directories.
@@ -74,6 +77,10 @@ pub(crate) struct FileOps {
     background_syncs: usize,
     /// The number of chains with [`Chain::is_offloaded_read`].
     offloaded_reads: usize,
+    /// See [`PRECACHES_PER_READ`].
+    precaches_left: u32,
+    /// Whether any log directory is on ext4.
+    has_ext4: bool,
 }
 
 /// The result of a chain.
@@ -112,7 +119,7 @@ enum Call {
     OpenDirectory(CString),
     SyncDirectory(OwnedFd),
     /// A helper thread writes `1 + errno` to the eventfd.
-    SyncAll {
+    Thread {
         event: Arc<EventFd>,
         outcome: Box<[u8; 8]>,
     },
@@ -134,6 +141,7 @@ enum Progress {
 impl FileOps {
     pub(crate) fn new(files: DiskFiles, ring: &Ring) -> Self {
         let truncate_on_ring = ring.features().truncate;
+        let has_ext4 = files.other_log_dirs.iter().chain([&files.directory]).any(ext4::is_ext4);
         Self {
             files,
             chains: Slab::new(),
@@ -142,6 +150,8 @@ impl FileOps {
             offloads_all: false,
             background_syncs: 0,
             offloaded_reads: 0,
+            precaches_left: 0,
+            has_ext4,
         }
     }
 
@@ -184,6 +194,10 @@ impl FileOps {
         let is_background_sync = dispatch == Dispatch::BACKGROUND && steps.iter().any(is_sync);
         self.background_syncs += usize::from(is_background_sync);
 
+        if self.has_ext4 && dispatch == Dispatch::READ {
+            self.precaches_left = PRECACHES_PER_READ;
+        }
+
         let is_offloaded_read =
             dispatch == Dispatch::READ && self.offloaded_reads < OFFLOADED_READS_MAX && steps.iter().any(is_large_read);
         self.offloaded_reads += usize::from(is_offloaded_read);
@@ -212,6 +226,7 @@ impl FileOps {
     pub(crate) fn completed(&mut self, ring: &mut Ring, key: u32, outcome: Result<u32, Errno>) {
         let chain = self.chains.get_mut(key as usize).expect("a chain stays until its completion has arrived");
         let call = std::mem::replace(&mut chain.call, Call::Plain);
+        let precaches = self.precaches_left > 0 && matches!(call, Call::Open(_));
         match finish_call(&mut self.files, &chain.step, call, outcome) {
             Err(errno) => self.end(key, Err(errno)),
             Ok(Progress::Again(call)) => {
@@ -221,7 +236,11 @@ impl FileOps {
             }
             Ok(Progress::Done(read)) => {
                 chain.reads.extend(read);
-                if self.next_step(key) {
+                if precaches && let Some(call) = spawn_precache(&self.files, &chain.step) {
+                    self.precaches_left -= 1;
+                    chain.call = call;
+                    self.submit(ring, key);
+                } else if self.next_step(key) {
                     self.run(ring, key);
                 }
             }
@@ -446,7 +465,7 @@ fn begin(files: &DiskFiles, step: &Step, truncate_on_ring: bool) -> Result<Optio
         Step::Write { .. } => Call::Write { done: 0, pieces: Vec::new() },
         Step::Read { file, len, .. } => Call::Read(files.buffers.take(*len, files.block), files.leased(*file)),
         Step::Share { .. } => unreachable!("the caller changes the file table"),
-        Step::SyncAll { log_dir } => Call::SyncAll { event: spawn_sync_all(files, *log_dir)?, outcome: Box::default() },
+        Step::SyncAll { log_dir } => spawn_sync_all(files, *log_dir)?,
         Step::SyncDir { path } => Call::OpenDirectory(checked_dir_path(path)?),
         Step::SetLen { file, len } if !truncate_on_ring => {
             nix::unistd::ftruncate(&files.get(*file)?.descriptor, to_file_offset(*len)?)?;
@@ -497,7 +516,7 @@ fn file_op(files: &mut DiskFiles, step: &Step, call: &mut Call) -> Result<FileOp
             FileOp::Read { fd, buf: buffer.spare_mut().as_mut_ptr().cast(), len, offset }
         }
         (Step::Sync { file }, _) => FileOp::Fdatasync { fd: descriptor(file)? },
-        (Step::SyncAll { .. }, Call::SyncAll { event, outcome }) => {
+        (Step::SyncAll { .. } | Step::Open { .. }, Call::Thread { event, outcome }) => {
             FileOp::Read { fd: event.as_raw_fd(), buf: outcome.as_mut_ptr(), len: 8, offset: u64::MAX }
         }
         (Step::SyncDir { .. }, Call::OpenDirectory(path)) => {
@@ -557,7 +576,9 @@ fn finish_call(files: &mut DiskFiles, step: &Step, call: Call, outcome: Result<u
             }
             return Ok(Progress::Done(Some(files.buffers.freeze(buffer))));
         }
-        (Step::SyncAll { .. }, Call::SyncAll { outcome: status, .. }) => {
+        // The file is open, and its extents were only read ahead.
+        (Step::Open { .. }, Call::Thread { .. }) => {}
+        (Step::SyncAll { .. }, Call::Thread { outcome: status, .. }) => {
             outcome?;
             match u64::from_ne_bytes(*status) - 1 {
                 0 => {}
@@ -599,23 +620,35 @@ pub(crate) fn sync_all(directory: &OwnedFd, log_dir: u8) -> Result<(), Errno> {
     }
 }
 
-/// Runs [`sync_all`] on a new thread, because io_uring has no `syncfs`.
-fn spawn_sync_all(files: &DiskFiles, log_dir: u8) -> Result<Arc<EventFd>, Errno> {
+/// Starts [`sync_all`].
+fn spawn_sync_all(files: &DiskFiles, log_dir: u8) -> Result<Call, Errno> {
     // Report resource exhaustion with an errno that the shard retries.
     let to_errno = |error: std::io::Error| error.raw_os_error().map_or(Errno::ENOMEM, Errno::from_raw);
-    let event = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
     let directory = files.log_dir(log_dir).try_clone().map_err(to_errno)?;
-    let status = Arc::clone(&event);
 
     let group = Arc::clone(&files.syncs[usize::from(log_dir)]);
     let ticket = group.ticket();
-    let sync = move || {
-        let errno = group.sync(ticket, || sync_all(&directory, log_dir)).err().map_or(0, |errno| errno as u64);
+    spawn("syncfs", move || group.sync(ticket, || sync_all(&directory, log_dir)))
+}
+
+/// Starts [`ext4::precache_extents`] if `step` has opened a file for writing, and resources allow.
+fn spawn_precache(files: &DiskFiles, step: &Step) -> Option<Call> {
+    let Step::Open { file, mode: OpenMode { write: true, .. }, .. } = step else { return None };
+    let descriptor = files.get(*file).ok()?.descriptor.try_clone().ok()?;
+    spawn("extents", move || ext4::precache_extents(&descriptor)).ok()
+}
+
+/// Runs a system call that io_uring lacks on a new thread.
+fn spawn(name: &str, call: impl FnOnce() -> Result<(), Errno> + Send + 'static) -> Result<Call, Errno> {
+    let event = Arc::new(EventFd::from_flags(EfdFlags::EFD_CLOEXEC)?);
+    let status = Arc::clone(&event);
+    let run = move || {
+        let errno = call().err().map_or(0, |errno| errno as u64);
         // A single write cannot overflow the counter.
         let _ = status.write(1 + errno);
     };
-    thread::Builder::new().name("syncfs".to_owned()).spawn(sync).map_err(|_| Errno::ENOMEM)?;
-    Ok(event)
+    thread::Builder::new().name(name.to_owned()).spawn(run).map_err(|_| Errno::ENOMEM)?;
+    Ok(Call::Thread { event, outcome: Box::default() })
 }
 
 /// Fills `pieces` with vectors for up to `max` bytes of `data`, skipping the first `done`.

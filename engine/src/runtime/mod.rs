@@ -10,6 +10,7 @@ pub mod clock;
 pub mod crash_points;
 pub mod disk;
 pub(crate) mod executor;
+mod ext4;
 pub(crate) mod file;
 #[cfg(test)]
 mod file_tests;

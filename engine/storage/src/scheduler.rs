@@ -20,7 +20,7 @@ use alloc::vec::Vec;
 
 use chain::Chain;
 use corelog_base::config::DiskLimits;
-use corelog_base::io::{Action, FileId, IoResult, OpId, Step, StorageTask, WRITE_PIECE_BYTES};
+use corelog_base::io::{Action, FileId, FileSystem, IoResult, OpId, Step, StorageTask, WRITE_PIECE_BYTES};
 use corelog_base::metrics::DeviceStats;
 use corelog_base::types::{Instant, Micros};
 use device::{Device, PERIOD, Rates, Source, Usage};
@@ -100,18 +100,21 @@ pub(crate) struct Devices {
     devices: Vec<Arc<SpinMutex<Device>>>,
     /// The index in `devices` for each log directory.
     of_log_dir: Vec<usize>,
+    file_systems: Vec<FileSystem>,
 }
 
 impl Devices {
-    /// `ids` identifies the device of each log directory.
-    pub(crate) fn new(shards: u32, ids: &[u64], limits: DiskLimits) -> Self {
-        let mut distinct = ids.to_vec();
+    /// `file_systems` has that of each log directory.
+    pub(crate) fn new(shards: u32, file_systems: &[FileSystem], limits: DiskLimits) -> Self {
+        let ids: Vec<_> = file_systems.iter().map(|system| system.device).collect();
+        let mut distinct = ids.clone();
         distinct.sort_unstable();
         distinct.dedup();
         Self {
             shards,
             devices: distinct.iter().map(|_| Arc::new(SpinMutex::new(Device::new(limits)))).collect(),
             of_log_dir: ids.iter().map(|id| distinct.partition_point(|other| other < id)).collect(),
+            file_systems: file_systems.to_vec(),
         }
     }
 }
@@ -162,6 +165,7 @@ pub(crate) struct Scheduler {
     of_log_dir: Vec<usize>,
     journal_device: usize,
     of_file: BTreeMap<FileId, usize>,
+    journal_file_system: FileSystem,
     /// A read through the page cache may not need the device at all, so only direct reads are queued.
     has_direct_reads: bool,
     reads_in_flight: usize,
@@ -192,6 +196,7 @@ impl Scheduler {
             of_log_dir: node.of_log_dir.clone(),
             journal_device: node.of_log_dir[usize::from(journal_dir)],
             of_file: BTreeMap::new(),
+            journal_file_system: node.file_systems[usize::from(journal_dir)],
             has_direct_reads,
             reads_in_flight: 0,
             running: BTreeMap::new(),
@@ -207,7 +212,7 @@ impl Scheduler {
     /// Returns the rates of the journal's device.
     pub(crate) fn stats(&self) -> DeviceStats {
         let rates = &self.devices[self.journal_device].rates;
-        let commit_operations = 1 + u64::from(self.commits.is_synced) * load::SYNC_OPERATIONS;
+        let commit_operations = self.commits.operations_each();
         DeviceStats {
             bytes_per_second: rates.capacity.written_bytes(),
             operations_per_second: rates.capacity.write_operations(),
@@ -239,9 +244,13 @@ impl Scheduler {
         is_granted
     }
 
-    /// Takes the journal's totals after it has submitted commits. Returns when the next one may start.
+    /// Takes the journal's totals after it has submitted commits, and whether their file is recycled.
+    /// Returns when the next one may start.
     #[inline]
-    pub(crate) fn handle_commits(&mut self, now: Instant, sequence: u64, bytes: u64) -> CommitTimes {
+    pub(crate) fn handle_commits(&mut self, now: Instant, sequence: u64, bytes: u64, is_recycled: bool) -> CommitTimes {
+        let system = &self.journal_file_system;
+        self.commits.synced_operations =
+            if is_recycled { system.overwrite_operations } else { system.first_write_operations };
         let commits = self.commits.handle_submitted(now, sequence, bytes);
 
         let DeviceQueues { device, rates, .. } = &self.devices[self.journal_device];
@@ -251,7 +260,7 @@ impl Scheduler {
 
         // A large commit does not wait for its turn, so charging it would run up a debt without bound.
         let is_early = now < self.commit_times.small;
-        let operations = if is_early { 0 } else { commits.operations(self.commits.is_synced) };
+        let operations = if is_early { 0 } else { commits.operations(self.commits.operations_each()) };
         self.commit_times = device.lock().charge_commits(now, Load::writes(commits.bytes, operations));
         self.commit_times
     }

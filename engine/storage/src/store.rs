@@ -1237,7 +1237,12 @@ impl LogStore {
 
         let journal = &mut self.journal;
         if journal.submitted_sequence() > self.scheduler.commits.submitted_sequence {
-            let times = self.scheduler.handle_commits(now, journal.submitted_sequence(), journal.submitted_bytes());
+            let times = self.scheduler.handle_commits(
+                now,
+                journal.submitted_sequence(),
+                journal.submitted_bytes(),
+                journal.is_newest_recycled(),
+            );
             journal.set_commit_times(times);
         }
     }

@@ -46,6 +46,8 @@ use crate::{LogLimits, PartitionId, StorageError};
 const PASS_BYTES: u64 = 64 << 20;
 /// A pass takes at least this many times the size of a checkpoint, as far as the tail cache allows.
 const PASS_CHECKPOINTS: u64 = 128;
+/// The journal may grow by this many files while passes are paced, since each then lasts nearly until the next.
+const PACED_FILES: usize = 3;
 /// Journal files that the backlog no longer needs get a checkpoint of their own if no other frees them within this time.
 const RELEASE_DELAY: Micros = Micros::from_secs(5);
 /// The time that the copier gets to free a journal file before an incomplete pass is repeated.
@@ -113,6 +115,8 @@ pub(crate) struct WriteBack {
     /// The `target` of the last pass, and whether the last one that ended was incomplete.
     last_target: u64,
     was_incomplete: bool,
+    /// Whether the last pass had to leave the device to commits.
+    is_paced: bool,
     backlog_limits: BacklogLimits,
     /// As of the last poll that had a pass or a backlog.
     backlog_status: BacklogStatus,
@@ -142,6 +146,7 @@ impl WriteBack {
             checkpoint_wanted: false,
             last_target: 0,
             was_incomplete: false,
+            is_paced: false,
             backlog_limits: BacklogLimits::new(limits),
             backlog_status: BacklogStatus::default(),
             release_at: None,
@@ -306,7 +311,7 @@ impl WriteBack {
             };
             self.is_copier_active = self.copier.poll(now, conditions, &mut self.writer, cx);
         }
-        self.writer.poll_syncfs(self.is_flushing(), cx);
+        self.writer.poll_syncfs(now, self.is_flushing(), cx);
     }
 
     /// Compares the backlog with its limits, and lets the journal grow as far as they allow.
@@ -331,6 +336,8 @@ impl WriteBack {
         if status.may_grow && !cx.tails.backlog().is_empty() {
             let window = self.pass_files(cx.journal) + LARGE_BATCH_FILES as usize + 5;
             extension = window.saturating_sub(cx.journal.geometry().files_max);
+        } else if status.may_grow && self.is_paced {
+            extension = PACED_FILES;
         }
 
         let space = if is_exhausted {
@@ -436,6 +443,7 @@ impl WriteBack {
 
     fn flush(&mut self, now: Instant, cx: &mut WriteBackContext<'_>) {
         let writing = self.choose_writing(now, cx);
+        self.is_paced = writing != Writing::Unlimited && self.backlog_limits.policy == WriteBackPolicy::Spare;
         let Phase::Flushing(mut pass) = core::mem::replace(&mut self.phase, Phase::Idle) else {
             unreachable!("a pass is flushing");
         };

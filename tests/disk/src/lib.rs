@@ -516,7 +516,7 @@ impl Disk for FaultDisk {
     }
 
     fn file_system(&self, log_dir: u8) -> FileSystem {
-        FileSystem { device: self.device_of(log_dir) as u64, has_reliable_syncfs: true }
+        FileSystem::on(self.device_of(log_dir) as u64)
     }
 
     fn list(&mut self, path: &str) -> Result<Vec<DirEntry>, IoError> {

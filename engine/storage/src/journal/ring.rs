@@ -117,6 +117,8 @@ pub(super) struct Ring {
     has_just_archived: bool,
     /// For each slot whose file is not blank, the lowest ordinal of which it may have bytes; 0 if that is unknown.
     oldest_contents: BTreeMap<u32, u64>,
+    /// Whether the newest file had such contents when its use began.
+    pub(super) is_newest_recycled: bool,
     /// Files with contents below this ordinal are erased once they are free. 0 if there are none.
     erase_below: u64,
     /// Lower bound of [`Self::slots`], which must not fall while a file is retired or prepared again.
@@ -179,6 +181,7 @@ impl Ring {
             archiving: None,
             has_just_archived: false,
             oldest_contents,
+            is_newest_recycled: false,
             erase_below: 0,
             free,
             in_use,
@@ -321,6 +324,7 @@ impl Ring {
         let slot = self.free.pop_front().expect("no free journal file");
         self.in_use.push_back(FileUse { ordinal, slot, bytes: 0 });
         self.oldest_contents.entry(slot).or_insert(ordinal);
+        self.is_newest_recycled = self.has_contents_below(slot, ordinal);
         slot
     }
 

@@ -398,6 +398,12 @@ impl Journal {
         self.ring.in_use().back().map(|used| used.ordinal)
     }
 
+    /// Returns whether commits overwrite an earlier use of their file.
+    #[inline]
+    pub(crate) fn is_newest_recycled(&self) -> bool {
+        self.ring.is_newest_recycled
+    }
+
     /// The ordinal of the file before the newest, unless it is released. A crash can leave a gap between them.
     pub(crate) fn previous_ordinal(&self) -> Option<u64> {
         let previous = self.ring.in_use().iter().nth_back(1)?.ordinal;

@@ -191,13 +191,12 @@ impl DataDirectory {
         remove_dead_files(recovery).map_err(start_error)?;
 
         let file_systems: Vec<_> = (0..config.log_dirs.count()).map(|dir| recovery.disk.file_system(dir)).collect();
-        let device_ids: Vec<_> = file_systems.iter().map(|system| system.device).collect();
         let builder = StoreBuilder {
             config,
             image,
             block: self.superblock.contents().block as usize,
             seed,
-            devices: Devices::new(self.layout.shards, &device_ids, config.disk_limits),
+            devices: Devices::new(self.layout.shards, &file_systems, config.disk_limits),
             has_reliable_syncfs: file_systems.iter().all(|system| system.has_reliable_syncfs),
             move_throttle: MoveThrottle::default(),
         };

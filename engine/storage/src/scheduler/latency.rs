@@ -5,7 +5,7 @@ use alloc::collections::VecDeque;
 use corelog_base::types::{Instant, Micros};
 
 use super::device::Usage;
-use super::load::{Load, OPERATION_BYTES_MAX, SYNC_OPERATIONS};
+use super::load::{Load, OPERATION_BYTES_MAX};
 use crate::JournalWatermarks;
 
 /// A commit is *stalled* beyond three times the usual latency plus this.
@@ -32,8 +32,8 @@ pub(super) struct Submission {
 
 impl Submission {
     #[inline]
-    pub(super) fn operations(&self, is_synced: bool) -> u64 {
-        self.commits * (1 + u64::from(is_synced) * SYNC_OPERATIONS) + self.bytes / OPERATION_BYTES_MAX
+    pub(super) fn operations(&self, each: u64) -> u64 {
+        self.commits * each + self.bytes / OPERATION_BYTES_MAX
     }
 }
 
@@ -46,7 +46,9 @@ pub(crate) struct CommitLatency {
     written_bytes: u64,
     pub(super) in_flight: VecDeque<Submission>,
     /// Whether the last written commit had a sync.
-    pub(super) is_synced: bool,
+    is_synced: bool,
+    /// The device operations of a small commit with a sync, in the current journal file.
+    pub(super) synced_operations: u64,
     /// The usual latency of commits without and with a sync.
     usual: [Micros; 2],
     /// A commit took no time. Such a clock cannot pace I/O, and in a test it may never advance.
@@ -62,6 +64,12 @@ pub(crate) struct CommitLatency {
 impl CommitLatency {
     pub(super) fn new(shards: u32, submitted_sequence: u64) -> Self {
         Self { shards, submitted_sequence, usual: [Micros(u64::MAX); 2], ..Self::default() }
+    }
+
+    /// Returns the device operations that a small commit takes at present.
+    #[inline]
+    pub(super) fn operations_each(&self) -> u64 {
+        if self.is_synced { self.synced_operations } else { 1 }
     }
 
     /// Takes the journal's totals, and returns the commits since the last call.
@@ -92,7 +100,7 @@ impl CommitLatency {
             }
 
             self.is_synced = commit.last_sequence <= reached.durable;
-            usage.foreground += Load::writes(commit.bytes, commit.operations(self.is_synced));
+            usage.foreground += Load::writes(commit.bytes, commit.operations(self.operations_each()));
             usage.has_commits = true;
             if commit.in_flight_bytes * u64::from(self.shards) >= QUEUE_BYTES {
                 usage.queued_bytes += commit.bytes;

@@ -8,7 +8,7 @@ use corelog_base::types::{Instant, Micros};
 /// Network volumes count up to this size as one operation.
 pub(super) const OPERATION_BYTES_MAX: u64 = 256 << 10;
 /// A sync writes the file system's log and flushes the device's cache.
-pub(super) const SYNC_OPERATIONS: u64 = 2;
+const SYNC_OPERATIONS: u64 = 2;
 
 /// An amount of I/O, or an amount per second: the bytes and operations of writes, then those of reads and writes together.
 ///

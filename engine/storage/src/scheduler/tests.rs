@@ -131,13 +131,13 @@ fn write_back_from_memory_does_not_use_the_rate_of_a_burst() {
 }
 
 fn commit(scheduler: &mut Scheduler, sequence: u64, from_us: u64, to_us: u64) {
-    scheduler.handle_commits(Instant(from_us), sequence, sequence * 125_000);
+    scheduler.handle_commits(Instant(from_us), sequence, sequence * 125_000, true);
     scheduler.handle_progress(Instant(to_us), JournalWatermarks { written: sequence, durable: sequence });
 }
 
 /// Returns how many of 100 MB `task` reads from `path` in a second, while another shard saturates the first of two devices.
 fn megabytes_done(task: StorageTask, path: &str, demand: Demand, latency_us: u64) -> usize {
-    let devices = Devices::new(2, &[7, 3, 7], CLOUD_LIMITS);
+    let devices = Devices::new(2, &[7, 3, 7].map(FileSystem::on), CLOUD_LIMITS);
     let mut writer = Scheduler::new(&devices, 0, 0, true);
     let mut scheduler = Scheduler::new(&devices, 1, 0, true);
     let mut actions = Vec::new();
@@ -185,7 +185,7 @@ fn only_work_that_competes_with_commits_is_paced() {
 
 #[test]
 fn background_reads_yield_to_readers() {
-    let mut scheduler = Scheduler::new(&Devices::new(1, &[0], CLOUD_LIMITS), 0, 0, false);
+    let mut scheduler = Scheduler::new(&Devices::new(1, &[FileSystem::on(0)], CLOUD_LIMITS), 0, 0, false);
     let mut actions = Vec::new();
     commit(&mut scheduler, 1, 0, 100);
     for (op, task) in (0..).zip([StorageTask::Read, StorageTask::Backlog, StorageTask::Backlog]) {
@@ -203,14 +203,29 @@ fn background_reads_yield_to_readers() {
 
 #[test]
 fn overlapping_stalls_count_once() {
-    let mut scheduler = Scheduler::new(&Devices::new(1, &[0], DiskLimits::default()), 0, 0, false);
+    let mut scheduler = Scheduler::new(&Devices::new(1, &[FileSystem::on(0)], DiskLimits::default()), 0, 0, false);
     commit(&mut scheduler, 1, 0, 1_000);
     commit(&mut scheduler, 2, 10_000, 16_000);
     assert_eq!(scheduler.commits.stalled, Micros::ZERO);
 
-    scheduler.handle_commits(Instant(100_000), 3, 300_000);
+    scheduler.handle_commits(Instant(100_000), 3, 300_000, true);
     commit(&mut scheduler, 4, 110_000, 150_000);
     assert_eq!(scheduler.commits.stalled, Micros(43_000));
+}
+
+#[test]
+fn commits_are_spaced_by_the_cost_of_their_file() {
+    let system = FileSystem { overwrite_operations: 2, first_write_operations: 5, ..FileSystem::on(0) };
+    let mut scheduler = Scheduler::new(&Devices::new(1, &[system], CLOUD_LIMITS), 0, 0, false);
+    commit(&mut scheduler, 1, 0, 100);
+
+    // Commits get 2,550 operations/s.
+    let mut due = scheduler.commit_times.small;
+    for (sequence, is_recycled, interval_us) in [(2, true, 784), (3, false, 1_960), (4, true, 784)] {
+        let next = scheduler.handle_commits(due, sequence, sequence * 125_000, is_recycled).small;
+        assert_eq!(next.0 - due.0, interval_us);
+        due = next;
+    }
 }
 
 #[test]

@@ -40,6 +40,8 @@ const SMALL_TAIL_BLOCKS: u64 = 8;
 pub(super) const LARGE_BATCH_FILES: u64 = 2;
 /// Approximate limit on carried bytes that are not yet durable, since client writes queue after them.
 const CARRY_IN_FLIGHT_BYTES: u64 = 4 << 20;
+/// The same for a paced pass. A burst would use up the device's time slice.
+const PACED_CARRY_IN_FLIGHT_BYTES: u64 = 64 << 10;
 /// While further writes could be deferred, a pass on a busy device starts none beyond this many bytes. It must complete those
 /// even if a peak begins.
 const STARTED_BYTES_MAX: u64 = 8 << 20;
@@ -99,6 +101,8 @@ pub(super) struct Pass {
     /// The bytes that it has carried, and the part of them that is known to be durable.
     carried_bytes: u64,
     carried_durable: u64,
+    /// The last journal commit when it began.
+    first_sequence: u64,
     /// The journal commit that must be durable before the checkpoint.
     pub(super) sequence: u64,
     pub(super) writing: Writing,
@@ -138,14 +142,17 @@ impl Pass {
         let queue: VecDeque<_> = logs.0.values().flatten().copied().filter(|id| seen.insert(*id)).collect();
         let partial_block_bytes = queue.len() * cx.io.block;
 
+        // Entries that are not carried, such as log start offsets, must also be durable before their file is released.
+        let sequence = cx.journal.request_sync(cx.io.ids, cx.io.actions);
+
         Self {
             target,
             large_batch_target,
             queue,
             carried_bytes: 0,
             carried_durable: 0,
-            // Entries that are not carried, such as log start offsets, must also be durable before their file is released.
-            sequence: cx.journal.request_sync(cx.io.ids, cx.io.actions),
+            first_sequence: sequence,
+            sequence,
             writing: Writing::Unlimited,
             writes_all,
             seals_all: writes_all && partial_block_bytes + blocked_bytes > cx.tails.dirty_bytes_max(),
@@ -174,7 +181,11 @@ impl Pass {
             Outcome::Durable => {
                 // One write has a size limit and stays within a segment, so the partition may need another.
                 let blocks_release = log.is_needed_below(self.target, cx.journal.geometry().whole_batch_max());
-                let has_more = cx.tails.dirty_bytes() > dirty_max || cx.tails.must_unpin(log);
+
+                // Paced writes are hardly faster than the input. If they followed it, the journal would fill before the checkpoint.
+                let is_due = self.writing == Writing::Unlimited
+                    || log.unflushed().next().is_some_and(|batch| batch.sequence <= self.first_sequence);
+                let has_more = (is_due && cx.tails.dirty_bytes() > dirty_max) || cx.tails.must_unpin(log);
                 if blocks_release || has_more || cx.slots.is_stopping || needs_files(log) {
                     self.queue.push_back(id);
                 }
@@ -197,10 +208,12 @@ impl Pass {
         // Skipped partitions, lists and carried entries all wait for I/O, whose completion triggers another poll.
         let mut skipped = VecDeque::new();
         let list_bytes_max = writer.list_bytes + POLL_LIST_BYTES_MAX;
+        let carry_bytes_max =
+            if self.writing == Writing::Paced { PACED_CARRY_IN_FLIGHT_BYTES } else { CARRY_IN_FLIGHT_BYTES };
         while writer.has_capacity(cx)
             && writer.list_bytes < list_bytes_max
             && skipped.len() < SKIPPED_MAX
-            && self.carried_bytes - self.carried_durable < CARRY_IN_FLIGHT_BYTES
+            && self.carried_bytes - self.carried_durable < carry_bytes_max
             && let Some(id) = self.queue.pop_front()
         {
             let Some(log) = cx.partitions.get(id) else { continue };

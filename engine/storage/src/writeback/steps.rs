@@ -25,22 +25,27 @@ use crate::{FlushPoint, paths};
 
 /// Preallocation doubles a segment file, by at most this much at a time.
 const ALLOCATION_BYTES: u64 = 64 << 20;
+/// The same for writes below [`LARGE_WRITE_BYTES`], which come from many partitions.
+const SMALL_ALLOCATION_BYTES: u64 = 2 << 20;
+const LARGE_WRITE_BYTES: u64 = 256 << 10;
 /// Smaller writes do not preallocate.
-const ALLOCATING_WRITE_BYTES_MIN: u64 = 256 << 10;
+const ALLOCATING_WRITE_BYTES_MIN: u64 = 32 << 10;
 /// Minimum free space for preallocation.
 const ALLOCATION_FREE_BYTES_MIN: u64 = 16 * ALLOCATION_BYTES;
 
 /// Returns the preallocated size of a file holding `len` bytes.
-fn allocation(len: u64) -> u64 {
-    if len < ALLOCATION_BYTES && len > 0 { len.next_power_of_two() } else { len.next_multiple_of(ALLOCATION_BYTES) }
+fn allocation(len: u64, step_max: u64) -> u64 {
+    if len < step_max && len > 0 { len.next_power_of_two() } else { len.next_multiple_of(step_max) }
 }
 
 /// Returns the size to preallocate before a write to `range` of a segment, if the file should grow.
 pub(crate) fn preallocation(p: &PartitionLog, range: Range<u64>, free_bytes: u64, block: usize) -> Option<u64> {
-    let target = allocation(range.end);
+    let len = range.end - range.start;
+    let step_max = if len < LARGE_WRITE_BYTES { SMALL_ALLOCATION_BYTES } else { ALLOCATION_BYTES };
+    let target = allocation(range.end, step_max);
     let limit = p.config.segment_bytes.next_multiple_of(block as u64).max(range.end);
-    let is_small = range.end - range.start < ALLOCATING_WRITE_BYTES_MIN;
-    if is_small || target <= allocation(range.start) || free_bytes < ALLOCATION_FREE_BYTES_MIN {
+    let is_small = len < ALLOCATING_WRITE_BYTES_MIN;
+    if is_small || target <= allocation(range.start, step_max) || free_bytes < ALLOCATION_FREE_BYTES_MIN {
         return None;
     }
     Some(target.min(limit))

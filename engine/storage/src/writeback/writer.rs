@@ -37,6 +37,8 @@ const LIST_BYTES_MAX: u32 = 256 << 10;
 /// A `syncfs` is due after this many writes, or once they have the tail cache's size divided by this.
 const UNSYNCED_WRITES_MAX: usize = 1024;
 const UNSYNCED_DIVISOR: u64 = 16;
+/// The number of writes beside commits. On ext4, the sync writes a metadata block of each file, all at once.
+const PACED_UNSYNCED_WRITES_MAX: usize = 48;
 /// It is also due after this many writes of indexes. Those files are buffered, so the sync writes them all at once, and on a
 /// volume that limits its operations, commits wait behind them.
 const UNSYNCED_INDEXES_MAX: usize = 8;
@@ -110,8 +112,9 @@ impl Unsynced {
         self.writes.push(write);
     }
 
-    fn is_full(&self, tail_bytes: usize) -> bool {
-        self.writes.len() >= UNSYNCED_WRITES_MAX
+    fn is_full(&self, tail_bytes: usize, is_paced: bool) -> bool {
+        let writes_max = if is_paced { PACED_UNSYNCED_WRITES_MAX } else { UNSYNCED_WRITES_MAX };
+        self.writes.len() >= writes_max
             || self.bytes >= tail_bytes as u64 / UNSYNCED_DIVISOR
             || self.indexes >= UNSYNCED_INDEXES_MAX
     }
@@ -316,13 +319,13 @@ impl SegmentWriter {
     /// Starts a `syncfs` if enough writes wait for it, or no further one would join them. A pass that `is_flushing` may need
     /// their locks, so the sync then waits for no copy.
     #[inline]
-    pub(super) fn poll_syncfs(&mut self, is_flushing: bool, cx: &mut WriteBackContext<'_>) {
+    pub(super) fn poll_syncfs(&mut self, now: Instant, is_flushing: bool, cx: &mut WriteBackContext<'_>) {
         if self.unsynced.writes.is_empty() || self.syncing.is_some() {
             return;
         }
 
         let expects_more = if is_flushing { self.tail.running > 0 } else { self.backlog.running > 0 };
-        if !expects_more || self.unsynced.is_full(cx.tails.limit()) {
+        if !expects_more || self.unsynced.is_full(cx.tails.limit(), cx.io.scheduler.is_device_busy(now)) {
             let writes = core::mem::take(&mut self.unsynced).writes;
             let steps = sync_all(writes.iter().map(|write| write.log_dir).collect());
             self.syncing = Some((cx.io.submit(StorageTask::WriteBack, steps), writes));

@@ -109,7 +109,7 @@ impl Model {
             shard.open -= appends;
             shard.sequence += 1;
             shard.submitted_bytes += bytes;
-            shard.times = shard.scheduler.handle_commits(now, shard.sequence, shard.submitted_bytes);
+            shard.times = shard.scheduler.handle_commits(now, shard.sequence, shard.submitted_bytes, true);
         }
     }
 
@@ -163,7 +163,7 @@ impl Workload {
     }
 
     pub(super) fn run(self) -> Outcome {
-        let devices = Devices::new(self.shards as u32, &[0], self.stated);
+        let devices = Devices::new(self.shards as u32, &[FileSystem::on(0)], self.stated);
         let shard = |_| Shard {
             scheduler: Scheduler::new(&devices, 0, 0, false),
             times: CommitTimes::default(),
