@@ -928,8 +928,14 @@ pub struct DirEntry {
     pub len: u64,
 }
 
+/// The kernel's count of the write operations of a device. Like a clock, it is read without waiting.
+pub trait WriteCounter: core::fmt::Debug + Send + Sync {
+    /// Returns the number that all processes have completed since some fixed time, or `None` if it cannot be read.
+    fn operations(&self) -> Option<u64>;
+}
+
 /// The file system of a log directory.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub struct FileSystem {
     /// Equal for log directories on the same device.
     pub device: u64,
@@ -939,13 +945,24 @@ pub struct FileSystem {
     pub overwrite_operations: u64,
     /// The same for preallocated blocks, whose first write the file system must log.
     pub first_write_operations: u64,
+    /// The operations with which later syncs write the metadata of a file that was written to.
+    pub metadata_operations: u64,
+    /// Corrects these estimates, if the file system is on a block device.
+    pub write_counter: Option<Arc<dyn WriteCounter>>,
 }
 
 impl FileSystem {
     /// Returns a file system on `device` for which a durable write is a write, a log record and a cache flush.
     #[must_use]
     pub const fn on(device: u64) -> Self {
-        Self { device, has_reliable_syncfs: true, overwrite_operations: 3, first_write_operations: 3 }
+        Self {
+            device,
+            has_reliable_syncfs: true,
+            overwrite_operations: 3,
+            first_write_operations: 3,
+            metadata_operations: 0,
+            write_counter: None,
+        }
     }
 }
 

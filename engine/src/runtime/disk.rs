@@ -23,9 +23,9 @@ use nix::unistd::UnlinkatFlags;
 
 use super::backend::{kernel_release, kernel_version};
 use super::crash_points::{self, Phase};
-use super::ext4;
 use super::file::{DIRECTORY_MODE, DiskFiles, FILE_MODE, extend, io_error, resume_position, sync_all, to_file_offset};
 use super::path::{checked_dir_path, checked_path, entry_paths};
+use super::{block_stats, ext4};
 
 /// The smallest block, whatever the file system reports.
 const BLOCK_BYTES_MIN: usize = 4096;
@@ -223,7 +223,11 @@ impl Disk for DirectDisk {
 
     fn file_system(&self, log_dir: u8) -> FileSystem {
         let device = device_of(self.files.log_dir(log_dir), c".").unwrap_or(0);
-        let system = FileSystem { has_reliable_syncfs: self.has_reliable_syncfs(log_dir), ..FileSystem::on(device) };
+        let system = FileSystem {
+            has_reliable_syncfs: self.has_reliable_syncfs(log_dir),
+            write_counter: block_stats::open(device),
+            ..FileSystem::on(device)
+        };
         if ext4::is_ext4(self.files.log_dir(log_dir)) { ext4::with_costs(system) } else { system }
     }
 }

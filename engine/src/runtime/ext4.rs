@@ -15,9 +15,9 @@ pub(super) fn is_ext4(file: &OwnedFd) -> bool {
 }
 
 /// An overwrite needs only a cache flush. A first write commits the file system's journal, which submits each block by itself:
-/// a descriptor, the inode, any other changed metadata, and a commit record.
+/// a descriptor, the inode and a commit record. The inode and the extent tree of a segment are journaled, and then written in place.
 pub(super) fn with_costs(system: FileSystem) -> FileSystem {
-    FileSystem { overwrite_operations: 2, first_write_operations: 5, ..system }
+    FileSystem { overwrite_operations: 2, first_write_operations: 4, metadata_operations: 3, ..system }
 }
 
 /// Reads a file's extent tree into the page cache, and blocks until it is there.

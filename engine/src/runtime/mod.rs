@@ -6,6 +6,7 @@
 
 pub mod backend;
 pub mod bare;
+mod block_stats;
 pub mod clock;
 pub mod crash_points;
 pub mod disk;

@@ -6,6 +6,7 @@
 //!
 //! A queued operation runs in pieces under its one [`OpId`], so its task sees only a slower disk.
 
+mod calibration;
 mod chain;
 mod device;
 mod estimator;
@@ -93,29 +94,27 @@ pub(crate) struct Demand {
     pub(crate) is_backlog_cached: bool,
 }
 
-/// The devices of a node. A lock is held only for arithmetic.
+/// The devices of a node. A lock is held only for arithmetic, and once per period to read a counter.
 #[derive(Debug)]
 pub(crate) struct Devices {
     shards: u32,
-    devices: Vec<Arc<SpinMutex<Device>>>,
+    devices: Vec<(Arc<SpinMutex<Device>>, FileSystem)>,
     /// The index in `devices` for each log directory.
     of_log_dir: Vec<usize>,
-    file_systems: Vec<FileSystem>,
 }
 
 impl Devices {
     /// `file_systems` has that of each log directory.
     pub(crate) fn new(shards: u32, file_systems: &[FileSystem], limits: DiskLimits) -> Self {
-        let ids: Vec<_> = file_systems.iter().map(|system| system.device).collect();
-        let mut distinct = ids.clone();
-        distinct.sort_unstable();
-        distinct.dedup();
-        Self {
-            shards,
-            devices: distinct.iter().map(|_| Arc::new(SpinMutex::new(Device::new(limits)))).collect(),
-            of_log_dir: ids.iter().map(|id| distinct.partition_point(|other| other < id)).collect(),
-            file_systems: file_systems.to_vec(),
-        }
+        let mut distinct = file_systems.to_vec();
+        distinct.sort_unstable_by_key(|system| system.device);
+        distinct.dedup_by_key(|system| system.device);
+
+        let index_of = |system: &FileSystem| distinct.partition_point(|other| other.device < system.device);
+        let of_log_dir = file_systems.iter().map(index_of).collect();
+        let device =
+            |system: FileSystem| (Arc::new(SpinMutex::new(Device::new(limits, system.write_counter.clone()))), system);
+        Self { shards, devices: distinct.into_iter().map(device).collect(), of_log_dir }
     }
 }
 
@@ -138,6 +137,7 @@ impl Queue {
 #[derive(Debug)]
 struct DeviceQueues {
     device: Arc<SpinMutex<Device>>,
+    file_system: FileSystem,
     rates: Rates,
     unreported: Usage,
     /// Indexed by [`Class`].
@@ -165,7 +165,6 @@ pub(crate) struct Scheduler {
     of_log_dir: Vec<usize>,
     journal_device: usize,
     of_file: BTreeMap<FileId, usize>,
-    journal_file_system: FileSystem,
     /// A read through the page cache may not need the device at all, so only direct reads are queued.
     has_direct_reads: bool,
     reads_in_flight: usize,
@@ -173,6 +172,8 @@ pub(crate) struct Scheduler {
     commit_times: CommitTimes,
     /// Work that [`Self::request_spare`] has refused counts as pending until then.
     refused_until: Instant,
+    /// That of the last [`Demand`].
+    is_urgent: bool,
     polled_at: Instant,
     report_at: Instant,
     has_work: bool,
@@ -182,8 +183,9 @@ pub(crate) struct Scheduler {
 impl Scheduler {
     /// Creates the scheduler of a shard whose journal is in log directory `journal_dir`, and ends at `sequence`.
     pub(crate) fn new(node: &Devices, journal_dir: u8, sequence: u64, has_direct_reads: bool) -> Self {
-        let queues = |device: &Arc<SpinMutex<Device>>| DeviceQueues {
+        let queues = |(device, file_system): &(Arc<SpinMutex<Device>>, FileSystem)| DeviceQueues {
             device: Arc::clone(device),
+            file_system: file_system.clone(),
             rates: device.lock().report(Instant::ZERO, Usage::default()),
             unreported: Usage::default(),
             queues: Default::default(),
@@ -196,12 +198,12 @@ impl Scheduler {
             of_log_dir: node.of_log_dir.clone(),
             journal_device: node.of_log_dir[usize::from(journal_dir)],
             of_file: BTreeMap::new(),
-            journal_file_system: node.file_systems[usize::from(journal_dir)],
             has_direct_reads,
             reads_in_flight: 0,
             running: BTreeMap::new(),
             commit_times: CommitTimes::default(),
             refused_until: Instant::ZERO,
+            is_urgent: false,
             polled_at: Instant::ZERO,
             report_at: Instant::ZERO,
             has_work: false,
@@ -239,7 +241,8 @@ impl Scheduler {
 
     /// Returns whether optional work may start. If not, ask again within [`REFUSAL_TIME`]: lasting demand starts a probe.
     pub(crate) fn request_spare(&mut self, now: Instant) -> bool {
-        let is_granted = self.has_spare() || !self.is_device_busy(now);
+        // Beside urgent work, it would not be paced.
+        let is_granted = (self.has_spare() && !self.is_urgent) || !self.is_device_busy(now);
         self.refused_until = if is_granted { now.min(self.refused_until) } else { now + REFUSAL_TIME };
         is_granted
     }
@@ -248,7 +251,7 @@ impl Scheduler {
     /// Returns when the next one may start.
     #[inline]
     pub(crate) fn handle_commits(&mut self, now: Instant, sequence: u64, bytes: u64, is_recycled: bool) -> CommitTimes {
-        let system = &self.journal_file_system;
+        let system = &self.devices[self.journal_device].file_system;
         self.commits.synced_operations =
             if is_recycled { system.overwrite_operations } else { system.first_write_operations };
         let commits = self.commits.handle_submitted(now, sequence, bytes);
@@ -371,6 +374,7 @@ impl Scheduler {
     /// Reports to the devices, and starts the pieces that are due.
     pub(crate) fn poll(&mut self, now: Instant, demand: Demand, actions: &mut Vec<Action>) {
         assert!(demand.copy_percent <= COPY_PERCENT_MAX, "commits keep half of the device");
+        self.is_urgent = demand.is_urgent;
         self.report(now, demand);
 
         self.wake_at = None;
@@ -465,7 +469,10 @@ impl Scheduler {
             }
 
             let mut chain = queue.waiting.remove(index).expect("the operation is waiting");
-            let (steps, load) = chain.next_piece(piece_bytes);
+            let (steps, mut load) = chain.next_piece(piece_bytes);
+            let written_files =
+                steps.iter().filter(|step| matches!(step, Step::Open { mode, .. } if mode.write)).count();
+            load += Load::writes(0, written_files as u64 * local.file_system.metadata_operations);
             if is_paced {
                 *clock = local.device.lock().charge(from, load, source);
             }

@@ -3,10 +3,14 @@
 //! Each rate has a [`Clock`]: the time until which it is used up. A shard that starts I/O advances the clock by the time
 //! that this I/O takes at the rate, and starts no more until then. So busy shards take turns, and idle ones reserve nothing.
 
+use alloc::sync::Arc;
+
 use corelog_base::config::DiskLimits;
+use corelog_base::io::WriteCounter;
 use corelog_base::types::{Instant, Micros};
 
-use super::estimator::{Estimator, Sample};
+use super::calibration::Calibration;
+use super::estimator::{Estimator, Sample, USABLE_PERCENT};
 use super::load::{Clock, Load, OPERATION_BYTES_MAX};
 use super::{CATCH_UP, Class, OPERATION_COST};
 use crate::journal::CommitTimes;
@@ -29,6 +33,8 @@ const ERROR_PERCENT: u64 = 5;
 /// If this percentage of the foreground's bytes is queued while commits stall, producers are limited by the device. There is then no
 /// spare rate, whatever the estimate says.
 const OVERLOAD_PERCENT: u64 = 70;
+/// Checkpoints wait for small writes of indexes, so they get this many times their share of the operations.
+const CHECKPOINT_OPERATION_SHARES: u64 = 4;
 /// The most that a shard reserves in order to get a turn.
 const TURN: Load = Load::writes(OPERATION_BYTES_MAX, 1);
 
@@ -63,7 +69,7 @@ impl Usage {
     }
 }
 
-/// The rates of the current period. Each shard has a copy.
+/// The rates of the current period. Each shard has a copy. Only the capacity counts operations as the device does.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Rates {
     pub(super) capacity: Load,
@@ -85,6 +91,7 @@ pub(super) enum Source {
 #[derive(Debug)]
 pub(super) struct Device {
     estimator: Estimator,
+    calibration: Calibration,
     rates: Rates,
     /// Average rates.
     foreground: Load,
@@ -123,9 +130,10 @@ struct PartialSample {
 }
 
 impl Device {
-    pub(super) fn new(limits: DiskLimits) -> Self {
+    pub(super) fn new(limits: DiskLimits, counter: Option<Arc<dyn WriteCounter>>) -> Self {
         let mut device = Self {
             estimator: Estimator::new(limits),
+            calibration: Calibration::new(counter),
             rates: Rates::default(),
             foreground: Load::default(),
             background: Load::default(),
@@ -165,7 +173,12 @@ impl Device {
         self.rates
     }
 
-    fn measure(&mut self, now: Instant, period: Usage, length: Micros) {
+    fn measure(&mut self, now: Instant, mut period: Usage, length: Micros) {
+        let percent =
+            self.calibration.end_period(period.foreground.write_operations() + period.background.write_operations());
+        period.foreground = period.foreground.scale_write_operations(percent);
+        period.background = period.background.scale_write_operations(percent);
+
         let weight = length.min(SMOOTHING).0;
         let average = |old: u64, new: u64| (old * (SMOOTHING.0 - weight) + new * weight) / SMOOTHING.0;
         self.foreground = self.foreground.zip(period.foreground.per_second(length), average);
@@ -208,16 +221,17 @@ impl Device {
         // Fewer commits carry the same records, so commits yield operations to any work, but bytes only to required copying.
         let limit = self.estimator.known_limit(now);
         let unused = limit.percent(100 - HEADROOM_PERCENT).zip(self.background, u64::saturating_sub);
-        let operations = unused.write_operations().max(limit.write_operations() / 2);
+        let operations = unused.write_operations().max(limit.write_operations() / 3);
         let bytes = unused.written_bytes().max(limit.percent(100 + ERROR_PERCENT - copy_percent).written_bytes());
-        self.rates.commits = Load::writes(if copy_percent > 0 { bytes } else { 0 }, operations);
+        self.rates.commits =
+            self.calibration.estimate(Load::writes(if copy_percent > 0 { bytes } else { 0 }, operations));
 
-        let yielded =
-            (limit.write_operations() - operations).max(capacity.percent(HEADROOM_PERCENT).write_operations());
+        let yielded = (limit.percent(USABLE_PERCENT).write_operations() - operations)
+            .max(capacity.percent(HEADROOM_PERCENT).write_operations());
         let spare = self.estimator.spare(now, self.foreground).zip(Load::writes(0, yielded), u64::max);
         let is_overloaded = self.queued_bytes > self.foreground.percent(OVERLOAD_PERCENT).written_bytes();
         let has_spare = !is_overloaded && capacity.percent(SPARE_PERCENT_MIN).percent_of(spare) <= 100;
-        self.rates.spare = has_spare.then_some(spare);
+        self.rates.spare = has_spare.then_some(self.calibration.estimate(spare));
     }
 
     /// Returns the clock of `source`, and its rate.
@@ -225,10 +239,12 @@ impl Device {
         match source {
             Source::Spare => (&mut self.spare_clock, self.rates.spare.unwrap_or_default()),
             Source::Share(class, percent) => {
-                let mut rate = self.rates.capacity;
+                let mut rate = self.calibration.estimate(self.rates.capacity);
                 if class == Class::Copy {
                     // Large commits show few of a device's operations. The share is that of the writes, each of which needs a read.
                     rate = rate.zip(Load::writes(0, rate.written_bytes() / OPERATION_COST), u64::max).with_reads();
+                } else if class == Class::Checkpoint {
+                    rate = rate.scale_write_operations(100 * CHECKPOINT_OPERATION_SHARES);
                 }
                 (&mut self.share_clocks[class as usize], rate.percent(percent))
             }

@@ -25,7 +25,7 @@ const LOWEST: Load = Load::writes(1_000_000, 100);
 /// The budget as a percentage of the capacity: for write-back from memory, for other work, and in a probe. The first is low
 /// because the capacity may include a burst, and that work gains nothing from ending early.
 const CAUTIOUS_PERCENT: u64 = 70;
-const USABLE_PERCENT: u64 = 90;
+pub(super) const USABLE_PERCENT: u64 = 90;
 const PROBE_PERCENT: u64 = 130;
 /// The least rate of background work while no limit is known, as a percentage of the bytes that commits write.
 const WRITE_BACK_PERCENT: u64 = 115;
@@ -106,7 +106,8 @@ pub(super) struct Estimator {
     starved_samples: u64,
     /// That of the last [`Sample`].
     wants_more: bool,
-    /// The number of samples since background work last did little but read.
+    /// The number of samples since background work last did little but read, or clients last read. A probe of the writes stalls
+    /// commits, and would let the copier compete with those clients.
     writing_samples: u64,
     /// The recent peak of the foreground while commits stall. Background work must not inherit the rate that it displaces.
     stalled_foreground: Load,
@@ -115,6 +116,8 @@ pub(super) struct Estimator {
     saturated_at: Instant,
     /// Until then the capacity is a measured limit, rather than a lower bound.
     measured_until: Instant,
+    /// Until then, a probe offers no more written bytes.
+    writes_settled_until: Instant,
     /// The throughput of the previous sample.
     previous: Load,
     /// The number of consecutive samples with stalls at a constant rate of write operations.
@@ -138,6 +141,7 @@ impl Estimator {
             saturation: Load::default(),
             saturated_at: Instant::ZERO,
             measured_until: Instant::ZERO,
+            writes_settled_until: Instant::ZERO,
             previous: Load::default(),
             constant_samples: 0,
             operations_limit: None,
@@ -150,7 +154,12 @@ impl Estimator {
 
     /// Returns the rate for background work, given that of the I/O that is not queued.
     pub(super) fn spare(&self, now: Instant, foreground: Load) -> Load {
-        self.budget(now, foreground).zip(foreground.zip(self.stalled_foreground, u64::max), u64::saturating_sub)
+        let mut budget = self.budget(now, foreground);
+        if self.operations_limit.is_some() {
+            let operations = self.known_limit(now).percent(USABLE_PERCENT).write_operations();
+            budget = budget.zip(Load([u64::MAX, operations, u64::MAX, u64::MAX]), u64::min);
+        }
+        budget.zip(foreground.zip(self.stalled_foreground, u64::max), u64::saturating_sub)
     }
 
     /// Returns the rate for all I/O together.
@@ -160,7 +169,8 @@ impl Estimator {
             // A probe for reads that have their own limit never ends. Bursts of writes must not use it.
             let probe = self.capacity.percent(PROBE_PERCENT);
             let writes = if self.writing_samples >= STARVED_SAMPLES_MIN { probe } else { budget };
-            budget = Load([writes.written_bytes(), writes.write_operations(), probe.bytes(), probe.operations()]);
+            let written_bytes = if now < self.writes_settled_until { budget } else { writes }.written_bytes();
+            budget = Load([written_bytes, writes.write_operations(), probe.bytes(), probe.operations()]);
         }
 
         let bytes = foreground.percent(WRITE_BACK_PERCENT).written_bytes();
@@ -195,7 +205,7 @@ impl Estimator {
         self.starved_samples = if is_starved { self.starved_samples + 1 } else { 0 };
         let background = sample.throughput.zip(sample.foreground, u64::saturating_sub);
         let is_reading = background.written_bytes() < background.percent(READING_PERCENT).bytes();
-        self.writing_samples = if is_reading { 0 } else { self.writing_samples + 1 };
+        self.writing_samples = if is_reading || has_reads(sample.foreground) { 0 } else { self.writing_samples + 1 };
 
         let peak = self.stalled_foreground.percent(DECAY_PERCENT).zip(sample.foreground, u64::max);
         self.stalled_foreground = if sample.is_stalled { peak } else { Load::default() };
@@ -223,14 +233,18 @@ impl Estimator {
             }
             Phase::Paused { length, had_reads } => {
                 let is_doubted = has_grown || sample.is_stalled || (has_reads(sample.throughput) && !had_reads);
-                let length = if is_doubted { length.min(DOUBTED_PAUSE) } else { length };
+                let pause = if is_doubted { length.min(DOUBTED_PAUSE) } else { length };
 
                 // No burst lasts for two samples, so these stalls had another cause, such as a lack of CPU time.
                 let lasting = sample.throughput.zip(previous, u64::min);
                 let is_disproved = lasting.written_bytes() > self.capacity.percent(*SAME_PERCENT.end()).written_bytes();
-                if now < self.saturated_at + length && !is_disproved {
+                if now < self.saturated_at + pause && !is_disproved {
                     return;
                 }
+
+                // More reads or operations are no reason to stall commits at the same written bytes again.
+                let is_settled = !is_disproved && !sample.is_stalled;
+                self.writes_settled_until = if is_settled { self.saturated_at + length } else { now };
             }
             Phase::Steady | Phase::Probing => {}
         }
@@ -257,7 +271,7 @@ impl Estimator {
 
         // Spaced commits use less than the limit. If stalls could lower it, noise would do so again and again.
         let known = self.operations_limit.map_or(0, |limit| limit.rate);
-        let highest = self.capacity.write_operations().max(known).max(lasting);
+        let highest = lasting.max(if known > 0 { known } else { self.capacity.write_operations() });
         let is_constant = CONSTANT_PERCENT.contains(&(rate * 100 / self.previous.write_operations().max(1)));
         if !is_constant || !sample.is_stalled {
             self.constant_samples = 0;
@@ -265,7 +279,10 @@ impl Estimator {
         self.constant_samples += u64::from(sample.is_stalled);
 
         let samples_min = if self.operations_limit.is_some() { 1 } else { CONSTANT_SAMPLES_MIN };
-        if !sample.is_stalled || !SAME_PERCENT.contains(&(rate * 100 / highest)) {
+
+        // The capacity may include a burst, since Linux delays no writes of metadata.
+        let percent_min = if self.operations_limit.is_some() { *SAME_PERCENT.start() } else { SUSPECT_PERCENT };
+        if !sample.is_stalled || !(percent_min..=*SAME_PERCENT.end()).contains(&(rate * 100 / highest)) {
             return false;
         }
         if self.constant_samples < samples_min {

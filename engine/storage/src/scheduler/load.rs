@@ -69,6 +69,14 @@ impl Load {
         Self(self.0.map(|amount| amount.saturating_mul(percent) / 100))
     }
 
+    /// Changes the write operations to `percent` of their number.
+    pub(super) fn scale_write_operations(self, percent: u64) -> Self {
+        let writes = (self.write_operations() * percent).div_ceil(100);
+        let all = (self.operations() * percent).div_ceil(100).min(writes)
+            + self.operations().saturating_sub(self.write_operations());
+        Self([self.written_bytes(), writes, self.bytes(), all])
+    }
+
     /// Adds as many reads as there are writes.
     pub(super) fn with_reads(mut self) -> Self {
         self += Self([0, 0, self.written_bytes(), self.write_operations()]);

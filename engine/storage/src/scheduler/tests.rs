@@ -52,6 +52,14 @@ fn stated_limits_apply_from_the_start() {
 }
 
 #[test]
+fn the_devices_counter_corrects_the_cost_of_a_sync() {
+    let device = RateLimit { sync_operations: 4, ..RateLimit::CLOUD_VOLUME };
+    let workload = Workload { stated: CLOUD_LIMITS, seconds: 15, ..Workload::new(device, 30) };
+    assert!(workload.run().p99_ms > 20);
+    assert_keeps_up(Workload { has_counter: true, ..workload }, 4);
+}
+
+#[test]
 fn cpu_steal_does_not_stop_write_back() {
     for (device, input, steal_percent) in [(RateLimit::CLOUD_VOLUME, 50, 40), (RateLimit::NVME, 300, 10)] {
         assert_keeps_up(Workload { steal_percent, ..Workload::new(device, input) }, 60);
@@ -115,6 +123,38 @@ fn lasting_throughput_disproves_a_limit() {
     // Commits of this size reveal no limit on operations.
     stall(&mut estimator, 12..18, Load::writes(300 * MIB, 1_800), 0);
     assert_eq!(estimator.known_limit(Instant(18_000_000)), Load::writes(300 * MIB, 0));
+}
+
+#[test]
+fn writes_are_not_probed_beside_readers_or_soon_after_their_limit_was_found() {
+    let commits = Load::writes(70_000_000, 400);
+    let with_readers = Load([70_000_000, 400, 170_000_000, 800]);
+    for (foreground, from, spare) in
+        [(commits, 200, 60_000_000), (commits, 40, 20_000_000), (with_readers, 200, 20_000_000)]
+    {
+        let mut estimator = Estimator::new(DiskLimits::default());
+        stall(&mut estimator, 0..20, Load::writes(100_000_000, 600), 0);
+
+        // The copier reads and writes, and wants more.
+        let mut throughput = foreground;
+        throughput += Load::writes(20_000_000, 80).with_reads();
+        let sample = Sample {
+            throughput,
+            foreground,
+            commit_bytes_max: 0,
+            is_stalled: false,
+            is_pending: true,
+            wants_more: true,
+        };
+        for second in from..from + 20 {
+            estimator.handle_sample(Instant(second * 1_000_000), sample);
+        }
+        assert_eq!(
+            estimator.spare(Instant((from + 20) * 1_000_000), foreground).written_bytes(),
+            spare,
+            "{foreground:?} at {from} s"
+        );
+    }
 }
 
 #[test]
@@ -233,7 +273,7 @@ fn spaced_commits_of_all_shards_start_together() {
     const STEP_US: u64 = 100;
     const STEPS: u64 = 20_000;
     for shards in [1, 8, 32] {
-        let mut device = Device::new(CLOUD_LIMITS);
+        let mut device = Device::new(CLOUD_LIMITS, None);
         let mut due = vec![Instant::ZERO; shards];
         let mut commits = 0;
         let mut waited_us = 0;

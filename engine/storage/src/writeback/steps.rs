@@ -422,7 +422,7 @@ mod tests {
             (ALLOCATION_BYTES, ALLOCATION_BYTES),
             (ALLOCATION_BYTES + 1, 2 * ALLOCATION_BYTES),
         ] {
-            assert_eq!(allocation(len), expected, "{len}");
+            assert_eq!(allocation(len, ALLOCATION_BYTES), expected, "{len}");
         }
     }
 }

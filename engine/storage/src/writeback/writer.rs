@@ -37,11 +37,11 @@ const LIST_BYTES_MAX: u32 = 256 << 10;
 /// A `syncfs` is due after this many writes, or once they have the tail cache's size divided by this.
 const UNSYNCED_WRITES_MAX: usize = 1024;
 const UNSYNCED_DIVISOR: u64 = 16;
-/// The number of writes beside commits. On ext4, the sync writes a metadata block of each file, all at once.
-const PACED_UNSYNCED_WRITES_MAX: usize = 48;
-/// It is also due after this many writes of indexes. Those files are buffered, so the sync writes them all at once, and on a
-/// volume that limits its operations, commits wait behind them.
-const UNSYNCED_INDEXES_MAX: usize = 8;
+/// On ext4 it writes a metadata block of each file, all at once, and commits wait behind them. So beside commits, it is also due
+/// once those take the device this long.
+const SYNC_TIME: Micros = Micros::from_millis(16);
+/// The further operations for a segment's two indexes, which are buffered until the sync.
+const INDEX_OPERATIONS: usize = 6;
 /// Retry delay after a transient error such as a full disk.
 pub(super) const RETRY_DELAY: Micros = Micros::from_secs(1);
 /// Retry delay while another shard removes the directory of a deleted topic with the same name.
@@ -112,11 +112,14 @@ impl Unsynced {
         self.writes.push(write);
     }
 
-    fn is_full(&self, tail_bytes: usize, is_paced: bool) -> bool {
-        let writes_max = if is_paced { PACED_UNSYNCED_WRITES_MAX } else { UNSYNCED_WRITES_MAX };
-        self.writes.len() >= writes_max
-            || self.bytes >= tail_bytes as u64 / UNSYNCED_DIVISOR
-            || self.indexes >= UNSYNCED_INDEXES_MAX
+    fn is_full(&self, now: Instant, cx: &WriteBackContext<'_>) -> bool {
+        let scheduler = &cx.io.scheduler;
+        let operations = (self.writes.len() + self.indexes * INDEX_OPERATIONS) as u64;
+        let operations_max = scheduler.stats().operations_per_second * SYNC_TIME.0 / 1_000_000;
+
+        self.writes.len() >= UNSYNCED_WRITES_MAX
+            || self.bytes >= cx.tails.limit() as u64 / UNSYNCED_DIVISOR
+            || (scheduler.is_device_busy(now) && operations >= operations_max)
     }
 }
 
@@ -325,7 +328,7 @@ impl SegmentWriter {
         }
 
         let expects_more = if is_flushing { self.tail.running > 0 } else { self.backlog.running > 0 };
-        if !expects_more || self.unsynced.is_full(cx.tails.limit(), cx.io.scheduler.is_device_busy(now)) {
+        if !expects_more || self.unsynced.is_full(now, cx) {
             let writes = core::mem::take(&mut self.unsynced).writes;
             let steps = sync_all(writes.iter().map(|write| write.log_dir).collect());
             self.syncing = Some((cx.io.submit(StorageTask::WriteBack, steps), writes));

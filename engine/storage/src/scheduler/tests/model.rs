@@ -1,8 +1,10 @@
 //! Schedulers between a simplified journal and copier and a rate-limited device, on a virtual clock.
 
 use alloc::vec;
+use core::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
+use corelog_base::io::WriteCounter;
 use corelog_test_disk::{RateLimit, RateLimiter};
 use smallvec::smallvec;
 
@@ -21,6 +23,8 @@ static ZEROS: [u8; MIB as usize] = [0; MIB as usize];
 pub(super) struct Workload {
     pub(super) device: RateLimit,
     pub(super) stated: DiskLimits,
+    /// Whether the scheduler can read the device's count of write operations.
+    pub(super) has_counter: bool,
     pub(super) shards: u64,
     /// The offered MB/s. Producers wait while 16 MiB are unacknowledged.
     pub(super) input: u64,
@@ -59,7 +63,17 @@ struct Shard {
     backlog: u64,
 }
 
+#[derive(Debug, Default)]
+struct Counter(AtomicU64);
+
+impl WriteCounter for Counter {
+    fn operations(&self) -> Option<u64> {
+        Some(self.0.load(Ordering::Relaxed))
+    }
+}
+
 struct Model {
+    counter: Arc<Counter>,
     workload: Workload,
     limiter: RateLimiter,
     now: u64,
@@ -84,6 +98,12 @@ impl Model {
     }
 
     fn start(&mut self, step: &Step) -> u64 {
+        let is_synced = matches!(step, Step::Sync { .. } | Step::Write { durable: true, .. });
+        let transfers = Load::of(step).written_bytes().div_ceil(OPERATION_BYTES_MAX);
+        self.counter
+            .0
+            .fetch_add(transfers + u64::from(is_synced) * self.workload.device.sync_operations, Ordering::Relaxed);
+
         self.now + LATENCY_US + self.limiter.delay_us(self.now, step)
     }
 
@@ -159,11 +179,24 @@ impl Model {
 impl Workload {
     pub(super) fn new(device: RateLimit, input: u64) -> Self {
         let stated = DiskLimits::default();
-        Self { device, stated, shards: 1, input, reads: 0, copy_percent: 0, steal_percent: 0, seconds: 90 }
+        Self {
+            device,
+            stated,
+            has_counter: false,
+            shards: 1,
+            input,
+            reads: 0,
+            copy_percent: 0,
+            steal_percent: 0,
+            seconds: 90,
+        }
     }
 
     pub(super) fn run(self) -> Outcome {
-        let devices = Devices::new(self.shards as u32, &[FileSystem::on(0)], self.stated);
+        let counter = Arc::new(Counter::default());
+        let write_counter = self.has_counter.then(|| Arc::clone(&counter) as Arc<dyn WriteCounter>);
+        let devices =
+            Devices::new(self.shards as u32, &[FileSystem { write_counter, ..FileSystem::on(0) }], self.stated);
         let shard = |_| Shard {
             scheduler: Scheduler::new(&devices, 0, 0, false),
             times: CommitTimes::default(),
@@ -178,6 +211,7 @@ impl Workload {
         };
         let mut shards: Vec<_> = (0..self.shards).map(shard).collect();
         let mut model = Model {
+            counter,
             workload: self,
             limiter: RateLimiter::new(self.device),
             now: 0,
