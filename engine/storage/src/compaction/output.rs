@@ -73,6 +73,11 @@ impl Output {
         let is_index_full = self.segment.is_index_full(self.index_bytes_max);
         self.segment.append(appended, if is_index_full { u64::MAX } else { self.index_interval_bytes });
 
+        // A batch without records is not indexed by time, but its header still tells a repair the age of the segment.
+        if self.segment.len == bytes.len() as u64 {
+            self.segment.first_timestamp_ms = batch.max_timestamp();
+        }
+
         if self.pending.remaining() < bytes.len() {
             let wanted = (self.pending.len() + bytes.len()).max(self.pending.capacity() * 2);
             let mut larger = aligned_buffer(wanted, self.block);

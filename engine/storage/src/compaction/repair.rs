@@ -565,6 +565,11 @@ impl Job {
         let mut replacement = None;
         let mut sequence = 0;
         if output.is_changed || output.segment.len != old.len {
+            // A placeholder has no timestamp. Without one, the next repair would have to assume that tombstones have expired.
+            if output.segment.first_timestamp_ms < 0 {
+                output.segment.first_timestamp_ms = old.first_timestamp_ms;
+            }
+
             // A patch may have records that this log had already found to be superseded.
             let first_dirty = log.compaction.first_dirty.min(base);
             let new =

@@ -10,7 +10,9 @@ use corelog_storage::log::producer_state::{BatchKind, Producer, ProducerBatch};
 use corelog_storage::{PartitionId, Reserve};
 use corelog_tests::harness::by_tier;
 use corelog_tests::sim::disk::{Fault, StepKind};
-use corelog_wire::record_batch::{BatchBuilder, ControlType, HEADER_LEN, NewRecord, batches, end_transaction_marker};
+use corelog_wire::record_batch::{
+    BatchBuilder, ControlType, HEADER_LEN, NewRecord, batches, end_transaction_marker, without_records,
+};
 
 use super::store::{Store, parse};
 
@@ -274,6 +276,38 @@ fn compacted_copy_fills_a_hole_unless_tombstones_may_have_expired() {
     assert_eq!(case.next_event(), RepairEvent::Ended(RepairOutcome::Rewritten));
     case.compact();
     assert!(case.store.read_all(ID) == case.batches[12..].concat(), "compaction goes on");
+}
+
+#[test]
+fn segment_keeps_its_age_if_its_first_batch_is_missing() {
+    let mut case = Case::new();
+    case.flip(0, 100);
+    case.flip(15, 100);
+    assert_eq!(case.repair(0..1, &PatchKind::Missing).0, RepairOutcome::Rewritten);
+    case.store = case.store.crash(1);
+    case.compact();
+
+    let wanted = case.first_wanted();
+    let compacted =
+        Excerpt { compacted_end: Offset(COUNT), first_dirty: Offset(COUNT), ..excerpt(&case.batches[12..]) };
+    assert_eq!(case.select(&wanted, &compacted).map(|patch| patch.end), Ok(Offset(1)));
+
+    let log = case.store.logs.partition(ID);
+    let expired_ms = case.store.now.wall_ms + log.config().delete_retention_ms;
+    assert_eq!(wanted.select(log, &compacted, expired_ms, false), Err(Unusable::Incompatible));
+}
+
+#[test]
+fn segment_keeps_its_age_if_its_first_batch_has_no_records() {
+    let mut case = Case::new();
+    case.flip(0, 100);
+    case.first_wanted();
+
+    let written_ms = case.store.now.wall_ms - 1;
+    let emptied = without_records(&parse(&batch(0, written_ms, &[])));
+    case.store.logs.patch(Patch { end: Offset(1), kind: PatchKind::Equivalent(emptied.to_vec().into()) });
+    assert_eq!(case.next_event(), RepairEvent::Ended(RepairOutcome::Rewritten));
+    assert_eq!(case.store.logs.partition(ID).segments()[0].first_timestamp_ms, written_ms);
 }
 
 #[test]
