@@ -194,6 +194,13 @@ fn overlapping_faults_lose_nothing() {
     check_seeds(&["--scenario", "lossy-disks"], 1, by_tier(1, 10, 400));
 }
 
+/// The journal fills up during a pass on a slow disk, which then has no commits.
+#[test]
+#[ignore = "full tier"]
+fn pass_defers_its_writes_while_appends_wait() {
+    check_seeds(&["--scenario", "overlapping-faults"], 2040, 1);
+}
+
 /// The journal of a demoted leader is full while it refuses the batches that it has held.
 #[test]
 #[ignore = "full tier"]

@@ -465,7 +465,12 @@ impl WriteBack {
         if self.backlog_limits.policy == WriteBackPolicy::Required {
             return Writing::Deferred;
         }
-        if self.stop != Shutdown::Running || !cx.io.scheduler.is_device_busy(now) {
+
+        // If the commits have ceased because appends wait for this pass, the device only looks idle.
+        let is_urgent = self.demand(cx.journal, cx.tails).is_urgent;
+        let was_busy = matches!(&self.phase, Phase::Flushing(pass) if pass.writing != Writing::Unlimited);
+        let is_busy = cx.io.scheduler.is_device_busy(now) || (was_busy && is_urgent);
+        if self.stop != Shutdown::Running || !is_busy {
             return Writing::Unlimited;
         }
 
@@ -473,8 +478,7 @@ impl WriteBack {
         let has_many_shards = cx.io.scheduler.commits.shards > WAITING_SHARDS_MAX;
         let is_saturated = (has_many_shards || !cx.tails.backlog().is_empty()) && !cx.io.scheduler.has_spare();
         // This leaves time for the writes that have started.
-        let is_behind =
-            cx.tails.dirty_bytes() > self.dirty_trigger / 2 * 3 || self.demand(cx.journal, cx.tails).is_urgent;
+        let is_behind = cx.tails.dirty_bytes() > self.dirty_trigger / 2 * 3 || is_urgent;
         if is_saturated || is_behind { Writing::Deferred } else { Writing::Paced }
     }
 
