@@ -443,9 +443,14 @@ impl Round {
             }
         }
 
+        // A pass journals the lists of all logs together, and a reader of several logs or its group soon needs the neighbours.
+        // Up to this size, a read brings them into the page cache at no cost to the device.
+        let is_pool = self.mode != Mode::Copy && self.requests.len() > 1;
+        let unit = if is_pool { self.block.max(OPERATION_COST) } else { self.block };
+
         wanted.sort_unstable_by_key(Wanted::location);
         for wanted in wanted {
-            push_merged(&mut self.queued, wanted, self.mode, self.block);
+            push_merged(&mut self.queued, wanted, self.mode, unit);
         }
     }
 

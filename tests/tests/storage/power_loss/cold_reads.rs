@@ -98,7 +98,7 @@ impl Device {
 
 #[derive(Default)]
 struct Consumer {
-    /// The next offset and the end of each unfinished partition.
+    /// The next offset and the end of the cold part of each unfinished partition.
     positions: BTreeMap<PartitionId, (Offset, Offset)>,
     reads: BTreeMap<ReadId, PartitionId>,
     response_bytes: usize,
@@ -114,7 +114,9 @@ impl Consumer {
         let owner = ReadOwner::Request;
         let mut pool = ReadPool::new(store.logs.new_read_id(owner), FETCH_BYTES, self.positions.len());
         self.response_bytes = 0;
-        for (&id, &(from, end)) in &self.positions {
+        for (&id, &(from, _)) in &self.positions {
+            // As in a broker, the bound is the high watermark. The batches beyond a lower one would be read and dropped.
+            let end = store.logs.log_end_offset(id);
             assert!(store.logs.partition(id).is_read_from_journal(from));
             let min_one_batch = self.reads.is_empty();
             let max_bytes = PARTITION_BYTES;
@@ -136,7 +138,7 @@ impl Consumer {
             assert_eq!((batch.base_offset(), batch.max_timestamp()), (next.0, timestamp_of(id)));
             *next = Offset(batch.next_offset());
         }
-        if next == end {
+        if next >= end {
             self.positions.remove(&id);
         }
     }
@@ -265,4 +267,10 @@ fn check_costs(partitions: usize) {
 #[test]
 fn group_of_100_partitions_reads_the_journal_once() {
     check_costs(100);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn group_of_1000_partitions_reads_the_journal_once() {
+    check_costs(1_000);
 }

@@ -148,8 +148,13 @@ impl Plan {
         }
 
         self.bytes += size;
-        self.len += size + stretch.gap(self.previous_end, batch[0].extent);
-        self.previous_end = batch[0].extent.end();
+        self.len += size;
+
+        // A carried batch lies outside the stretch. If the way there and back counted, a few of them would end it.
+        if batch[0].location() == candidates.ages[candidates.chosen] {
+            self.len += stretch.gap(self.previous_end, batch[0].extent);
+            self.previous_end = batch[0].extent.end();
+        }
         true
     }
 
