@@ -49,6 +49,9 @@ const OTHER_CRATES: [&str; 11] = [
     "tests/harness",
 ];
 
+/// The inputs of the build besides the manifests and the `src` directories of those crates.
+const OTHER_PATHS: [&str; 5] = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo", "perf/workloads"];
+
 /// Source of the module with the switches.
 const SWITCHES: &str = "\
 //! Runtime mutant selection.
@@ -91,7 +94,7 @@ pub(crate) fn workspace() -> PathBuf {
 /// If a pattern does not match or I/O fails.
 pub(crate) fn copy(to: &Path, mutants: &[Mutant]) -> Result<(), String> {
     let mut files = Files::new();
-    let mut paths = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo"].map(PathBuf::from).to_vec();
+    let mut paths = OTHER_PATHS.map(PathBuf::from).to_vec();
     for dir in members().into_iter().map(Path::new) {
         paths.extend([dir.join("Cargo.toml"), dir.join("src")]);
     }
@@ -241,6 +244,16 @@ mod tests {
         let mut cargo = std::process::Command::new(env!("CARGO"));
         let output = cargo.args(["metadata", "--no-deps", "--format-version=1"]).current_dir(&dir).output().unwrap();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+
+        // Cargo does not know about embedded files.
+        let mut files = Files::new();
+        read(dir.path(), Path::new(""), &mut files).unwrap();
+        for (path, file) in files {
+            for rest in file.text.split("include_str!(\"").skip(1) {
+                let embedded = path.with_file_name(rest.split_once('"').unwrap().0);
+                assert!(dir.path().join(&embedded).exists(), "{} is not copied", embedded.display());
+            }
+        }
     }
 
     #[test]
