@@ -562,6 +562,7 @@ impl Ring {
         ids: &mut Ids,
         actions: &mut Vec<Action>,
     ) {
+        assert!(self.in_use.iter().all(|used| used.slot != slot), "journal file {slot} has live records");
         self.counted = self.slots();
         self.free.retain(|free| *free != slot);
         self.set_slot(slot, Slot::Preparing(file));

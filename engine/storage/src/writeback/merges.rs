@@ -77,6 +77,8 @@ impl Merge {
         let (location, _) = append_node(&self.children, cx.journal)?;
 
         let parent = span_tree::parent(&self.children, self.first_copy, (location.ordinal, location.position));
+        let keeps_files = self.children.iter().all(|child| parent.first_ordinal <= child.first_ordinal);
+        assert!(keeps_files, "a parent keeps the journal files of its children");
         cx.tails.update(log, |log, _| log.backlog.replace(at..at + self.children.len(), &[parent]));
         Some(location.sequence)
     }

@@ -46,6 +46,7 @@ const LISTS: &[(&[Mutant], &[&str])] = &[
     (log::BACKLOG_MUTANTS, &["--scenario", "backlog", "--nodes", "one"]),
     (log_dirs::MUTANTS, &["--scenario", "log-dirs"]),
     (backlog::MUTANTS, &["--scenario", "backlog", "--nodes", "one"]),
+    (backlog::LOG_DIRS_MUTANTS, &["--scenario", "log-dirs"]),
     (backlog::ERASURE_MUTANTS, &["--steady"]),
     (reads::MUTANTS, &["--cluster", "--scenario", "all-replicas-corrupt"]),
     (recovery::MUTANTS, &[]),

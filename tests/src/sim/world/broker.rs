@@ -65,6 +65,9 @@ impl World {
         if self.plan.scenario == Some(Scenario::LogDirs) && self.nodes[node].incarnations > 0 {
             disk = self.start_without_log_dirs(node, disk, &options);
         }
+        if self.plan.scenario == Some(Scenario::Backlog) && self.nodes[node].incarnations > 0 {
+            self.probe_backlog(node, &disk, &options);
+        }
         let mut disk = self.interrupt_recoveries(node, disk, &options);
         let mut result = start_node(&mut disk, self.nodes[node].config.clone(), &options);
         if self.plan.disk == DiskPlan::SilentCorruption

@@ -5,8 +5,9 @@
 use corelog_base::io::Step;
 use corelog_base::types::Durability;
 use corelog_shard::node::Machine;
-use corelog_shard::recovery::{StartOptions, start_node};
+use corelog_shard::recovery::{StartOptions, recover_without_backlog, start_node};
 use corelog_shard::shard::Shard;
+use corelog_shard::shard::StartErrorKind;
 
 use super::super::disk::FaultDisk;
 use super::super::plan::Scenario;
@@ -98,6 +99,53 @@ impl World {
         let last = self.start_copy(&mut disk.restart(seed), &options);
         last.and_then(|last| self.check_preserved(next.iter().filter_map(Machine::as_shard), &last))
             .map_err(|what| format!("after a kill and restart, {what}"))
+    }
+
+    /// Probes the backlog on the `disk` of a node that is about to start.
+    pub(super) fn probe_backlog(&mut self, node: usize, disk: &FaultDisk, options: &StartOptions) {
+        if self.plan.is_probed
+            && self.now_us >= self.nodes[node].full_until
+            && let Err(what) = self.probe_missing_file(disk, options).and_then(|()| self.probe_export(disk, options))
+        {
+            self.history.fail(format!("backlog probe: {what}"));
+        }
+    }
+
+    /// Checks that recovery refuses a directory that lacks an archived file of its backlog.
+    fn probe_missing_file(&mut self, disk: &FaultDisk, options: &StartOptions) -> Result<(), String> {
+        let machines = self.start_copy(&mut disk.clone(), options)?;
+        let logs = machines.iter().filter_map(Machine::as_shard).flat_map(|shard| shard.logs().iter());
+        let mut needed = logs.flat_map(|log| log.backlog().spans()).map(|it| it.journal.archive_path(it.list.ordinal));
+        let Some(path) = needed.find(|path| disk.bytes(path).is_some()) else { return Ok(()) };
+
+        self.report.increment("backlog probe: file missing");
+        let mut disk = disk.clone();
+        disk.erase(&path);
+        match start_node(&mut disk, self.nodes[0].config.clone(), options) {
+            Err(error) if error.kind == StartErrorKind::Corrupt => Ok(()),
+            Err(error) => Err(format!("the loss of {path} would not be reported as such: {}", error.message)),
+            Ok(_) => Err(format!("the loss of {path} would not be detected")),
+        }
+    }
+
+    /// Checks that the segments into which an export copies the backlog survive a power cut.
+    fn probe_export(&self, disk: &FaultDisk, options: &StartOptions) -> Result<(), String> {
+        // Only a change of the shard count copies the backlog.
+        let options = StartOptions { shards: options.shards + 1, ..options.clone() };
+        let mut disk = disk.clone();
+        let (exported, _) = recover_without_backlog(&mut disk, self.nodes[0].config.clone(), &options)
+            .map_err(|error| format!("an export would fail: {}", error.message))?;
+
+        let after = disk.restart(options.seed);
+        for log in exported.logs.iter().flat_map(|(_, logs)| logs.iter()) {
+            for segment in log.segments().iter().filter(|it| it.base_offset < log.written_point().segment) {
+                let path = log.segment_path(segment.base_offset);
+                if after.bytes(&path) != disk.bytes(&path) {
+                    return Err(format!("{path} would not be durable after an export"));
+                }
+            }
+        }
+        Ok(())
     }
 
     fn start_copy(&self, disk: &mut FaultDisk, options: &StartOptions) -> Result<Vec<Machine>, String> {

@@ -135,13 +135,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "state.claims.values().take(if MUTANT { 1 } else { usize::MAX })",
     },
     Mutant {
-        name: "held-layout-loses-its-files",
-        breaks: "the files of offline replicas are removed",
-        file: ARCHIVE,
-        original: "Some(journal.generation) > state.held_generation",
-        mutated: "MUTANT || Some(journal.generation) > state.held_generation",
-    },
-    Mutant {
         name: "archiving-not-synced",
         breaks: "a slot gets its next file before the previous one is durable in the archive",
         file: ARCHIVE,
@@ -199,6 +192,14 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "&children[usize::from(MUTANT)..].to_vec()",
     },
 ];
+
+pub(super) const LOG_DIRS_MUTANTS: &[Mutant] = &[Mutant {
+    name: "held-layout-loses-its-files",
+    breaks: "the files of offline replicas are removed",
+    file: ARCHIVE,
+    original: "Some(journal.generation) > state.held_generation",
+    mutated: "MUTANT || Some(journal.generation) > state.held_generation",
+}];
 
 /// Erasure starts a minute after a deletion, so these need long plans.
 pub(super) const ERASURE_MUTANTS: &[Mutant] = &[Mutant {
