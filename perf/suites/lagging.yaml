@@ -6,7 +6,7 @@ variables:
   jars: target/clients/jars
   partitions: 100
   rate: 30000
-  lag: 120 # seconds
+  lead-in: 60 # seconds. The group starts a minute later.
   records: 3000000 # read by the lagging group
   record-bytes: 1000
   warm-up: 240
@@ -27,10 +27,9 @@ rows:
       - &warm-up warm-up ${warm-up} ${load} --topic warm-up --warm-up 0 --duration 10
       - limit write ${disk}
       - limit read ${disk}
-      - measure=producers background ${load} --subscriptions 0 --warm-up ${lag} --duration 1d
-      - await-records 1
-      - sleep ${lag}
+      - measure=producers-alone ${load} --subscriptions 0 --keep --warm-up ${lead-in} --duration 60
       - evict
+      - measure=producers background ${load} --subscriptions 0 --keep --warm-up 2 --duration 1d
       - measure consumer ${${client}}
 
   - name: catch-up
@@ -43,8 +42,9 @@ rows:
 
   # The restart empties Corelog's cache. The last step is short enough that no record is read twice.
   - name: replay
+    with: { seconds: 120 }
     steps:
-      - ${load} --subscriptions 0 --keep --warm-up 0 --duration ${lag}
+      - ${load} --subscriptions 0 --keep --warm-up 0 --duration ${seconds}
       - settle
       - stop all
       - start

@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use bytes::Bytes;
-use corelog_base::io::{Disk, EWOULDBLOCK, FileId, IoError, OpId, OpenMode, Step};
+use corelog_base::io::{Disk, EWOULDBLOCK, FileId, IoError, OpId, OpOwner, OpenMode, Step, StorageTask};
+use corelog_base::types::ShardId;
 use corelog_wire::buffer::AlignedBuf;
 use nix::errno::Errno;
 
@@ -73,8 +74,12 @@ impl RingRunner {
 
     fn start(&mut self, steps: Vec<Step>) -> OpId {
         self.op += 1;
-        self.files.start(&mut self.ring, OpId(self.op), steps.into());
-        OpId(self.op)
+
+        // After a client's read, opening a file on ext4 takes a second operation.
+        let task = if self.op.is_multiple_of(50) { StorageTask::Read } else { StorageTask::Journal };
+        let op = OpId::new(ShardId(0), self.op, OpOwner::Storage(task));
+        self.files.start(&mut self.ring, op, steps.into());
+        op
     }
 }
 
