@@ -82,7 +82,7 @@ impl From<&ApplyError> for Rejection {
             ApplyError::UnknownBroker(_) => ErrorCode::BROKER_ID_NOT_REGISTERED,
             ApplyError::StaleIncarnation(_) => ErrorCode::STALE_BROKER_EPOCH,
             ApplyError::StaleMirrorEpoch(_) => ErrorCode::INVALID_UPDATE_VERSION,
-            ApplyError::TruncatesRemoteLog(_) => ErrorCode::POLICY_VIOLATION,
+            ApplyError::TruncatesRemoteLog(_) | ApplyError::TruncatesReplicaAhead(_) => ErrorCode::POLICY_VIOLATION,
             // Retriable: the retry allocates the next block.
             ApplyError::ProducerIdConflict => ErrorCode::COORDINATOR_LOAD_IN_PROGRESS,
             ApplyError::EpochExhausted(..) | ApplyError::Malformed(_) => ErrorCode::UNKNOWN_SERVER_ERROR,

@@ -31,8 +31,14 @@ pub enum ApplyError {
     InvalidReassignment(PartitionIndex, &'static str),
     #[error("The mirror epoch must be above {0}.")]
     StaleMirrorEpoch(u32),
-    #[error("Cannot truncate partition {0}, because the object store has its later records.")]
+    #[error(
+        "Cannot truncate partition {0}, because the object store has its later records; delete the topic to copy it anew."
+    )]
     TruncatesRemoteLog(PartitionIndex),
+    #[error(
+        "Cannot truncate partition {0}, because a replica has records that its leader lacks; see `corelog cluster health`."
+    )]
+    TruncatesReplicaAhead(PartitionIndex),
     #[error("Malformed metadata: {0}")]
     Malformed(&'static str),
 }

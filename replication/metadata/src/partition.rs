@@ -328,7 +328,16 @@ impl<'a> Transition<'a> {
     /// Starts a leader epoch whose log begins with only the records below `end`.
     pub(crate) fn truncate(&mut self, end: i64) {
         self.bump_leader_epoch();
-        self.new.recovery.add_truncation(LeaderEpoch(self.old.leader_epoch.0.saturating_add(1)), end);
+        self.new.recovery.logs.clear();
+        if end > 0 {
+            return self.new.recovery.add_truncation(LeaderEpoch(self.old.leader_epoch.0.saturating_add(1)), end);
+        }
+
+        // A log without records has no epoch that tells whether its offsets are void, but it has an identity.
+        self.new.recovery.truncations.clear();
+        for &id in &self.old.replicas {
+            self.assign(id);
+        }
     }
 
     /// Clears the ELR, unless it holds the only candidates.

@@ -382,6 +382,10 @@ impl MetadataImage {
             if self.remote_logs.get(&(id, index)).is_some_and(|remote| remote.end() > end) {
                 return Err(ApplyError::TruncatesRemoteLog(index));
             }
+            // Only the leader's records were saved.
+            if self.partition(id, index).is_some_and(|it| !it.recovery.ahead.is_empty()) {
+                return Err(ApplyError::TruncatesReplicaAhead(index));
+            }
             self.update_partition(id, index, undo, |it| it.truncate(end))?;
         }
         Ok(())

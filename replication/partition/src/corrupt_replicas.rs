@@ -234,8 +234,8 @@ impl CorruptReplicas {
                 };
 
                 let may_discard = cx.accepts_loss(log) || state.recovery.overruled.contains(&broker_id);
-                if rejoin::is_ahead(log, &outline, state.recovery.unclean_epoch) && !may_discard {
-                    let log = log_reports::range_of(log, repairs);
+                if rejoin::is_ahead(log, &outline, &state.recovery) && !may_discard {
+                    let log = log_reports::range_of(log, &state.recovery, repairs);
                     let report =
                         LogReport { topic_id, partition, leader_epoch: state.leader_epoch, log, has_waited: false };
                     records.push(MetadataRecord::ReportLogs { broker_id, epoch, reports: [report].into() });

@@ -4,11 +4,11 @@ use alloc::vec::Vec;
 
 use corelog_base::types::{Instant, Micros};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
-use corelog_metadata::{LogRange, LogReport, MetadataRecord};
+use corelog_metadata::{LogRange, LogReport, MetadataRecord, RecoveryState};
 use corelog_storage::log::partition_log::PartitionLog;
 
 use crate::context::ReplicaContext;
-use crate::rejoin::first_possible_gap;
+use crate::rejoin::{first_possible_gap, valid_end};
 use crate::repair::Repairs;
 use crate::replica::ReplicaTable;
 
@@ -59,8 +59,11 @@ pub(crate) fn collect(
         let has_waited = now >= registered_at + wait;
 
         // The log of an earlier assignment is about to be emptied.
-        let range =
-            if state.has_replica(broker_id, log.assigned_at()) { range_of(log, repairs) } else { LogRange::EMPTY };
+        let range = if state.has_replica(broker_id, log.assigned_at()) {
+            range_of(log, &state.recovery, repairs)
+        } else {
+            LogRange::EMPTY
+        };
         let is_needed = state.recovery.log(broker_id) != Some(range) || (is_candidate && has_waited);
         if is_needed && available.contains(&broker_id) {
             reports.push(LogReport {
@@ -84,12 +87,19 @@ pub(crate) fn collect(
     Some(MetadataRecord::ReportLogs { broker_id, epoch, reports })
 }
 
-pub(crate) fn range_of(log: &PartitionLog, repairs: &Repairs) -> LogRange {
-    let last_epoch = log.epochs().latest().unwrap_or(LogRange::EMPTY.last_epoch);
-    let last_two = log.epochs().starts().last_chunk();
+/// Describes a log as it will be after the truncations that it has missed.
+pub(crate) fn range_of(log: &PartitionLog, recovery: &RecoveryState, repairs: &Repairs) -> LogRange {
+    let end = valid_end(log, recovery);
+    let mut epochs = log.epochs().starts();
+    if end < log.log_end() {
+        epochs = &epochs[..epochs.partition_point(|it| it.start_offset < end)];
+    }
+
+    let last_epoch = epochs.last().map_or(LogRange::EMPTY.last_epoch, |last| last.epoch);
+    let last_two = epochs.last_chunk();
     LogRange {
-        start: log.first_offset().0,
-        end: log.log_end().0,
+        start: log.first_offset().min(end).0,
+        end: end.0,
         last_epoch,
         previous_epoch: last_two
             .map_or(LogRange::EMPTY.previous_epoch, |[previous, last]| (previous.epoch, last.start_offset.0)),

@@ -4,6 +4,7 @@
 //! are the leader's at every offset. It is then a prefix of the leader's log, like that of any follower.
 
 use corelog_base::types::{LeaderEpoch, Offset};
+use corelog_metadata::RecoveryState;
 use corelog_storage::log::partition_log::PartitionLog;
 
 use crate::offsets::high_watermark;
@@ -28,18 +29,26 @@ pub(crate) fn outline(log: &PartitionLog) -> LogOutline {
     }
 }
 
-/// Returns whether `log` has records that the leader has lost: within the leader's log, or committed ones after it whose loss the
-/// election in `unclean_epoch` has not accepted.
-pub(crate) fn is_ahead(log: &PartitionLog, leader: &LogOutline, unclean_epoch: LeaderEpoch) -> bool {
+/// Returns the end of a log without the records that a fail-back has voided.
+pub(crate) fn valid_end(log: &PartitionLog, recovery: &RecoveryState) -> Offset {
+    let fork = log.epochs().latest().and_then(|epoch| recovery.truncation_after(epoch));
+    fork.map_or(log.log_end(), |fork| log.log_end().min(Offset(fork)))
+}
+
+/// Returns whether `log` has valid records that the leader has lost: within the leader's log, or committed ones after it whose loss
+/// no unclean election has accepted.
+pub(crate) fn is_ahead(log: &PartitionLog, leader: &LogOutline, recovery: &RecoveryState) -> bool {
     let Some(last_epoch) = log.epochs().latest() else { return false };
+    let end = valid_end(log, recovery);
     let fills_gap = leader.gaps.iter().any(|gap| {
         let from = gap.start.max(log.log_start());
-        log.segments().iter().any(|it| it.len > 0 && it.base_offset.max(from) < it.next_offset.min(gap.end))
+        log.segments().iter().any(|it| it.len > 0 && it.base_offset.max(from) < it.next_offset.min(gap.end).min(end))
     });
 
     let next_epoch = leader.epochs.iter().find(|(epoch, _)| *epoch > last_epoch.0);
     let leader_end = next_epoch.map_or(leader.offsets.end, |(_, start)| *start);
-    fills_gap || (last_epoch >= unclean_epoch && leader_end.max(log.log_start()) < high_watermark(log))
+    fills_gap
+        || (last_epoch >= recovery.unclean_epoch && leader_end.max(log.log_start()) < high_watermark(log).min(end))
 }
 
 /// Returns the lowest offset at which a corrupt log may have lost a batch. Replay cannot tell that from a gap that was copied.

@@ -646,7 +646,8 @@ impl Search {
 /// producer's next commit would include the aborted records.
 pub(crate) fn abort_after_lost_end(cx: &mut ReplicaContext<'_>, id: PartitionId) {
     let log = cx.logs.partition(id);
-    if log.former_end().is_none_or(|end| end <= log.log_end()) {
+    // A mirror copies the lost batches again, and markers would take their offsets.
+    if log.config().is_migrating || log.former_end().is_none_or(|end| end <= log.log_end()) {
         return;
     }
 

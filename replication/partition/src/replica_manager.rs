@@ -26,7 +26,6 @@ use corelog_storage::{LogEvents, LogStore, PartitionId, ReadOwner, ReleasedLog, 
 use corelog_tiering::{Tiering, must_restore};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
-use corelog_wire::mirror::Phase;
 
 use crate::context::{LeaderShard, ReplicaContext};
 use crate::corrupt_replicas::CorruptReplicas;
@@ -39,6 +38,7 @@ use crate::low_disk::LowDiskMonitor;
 use crate::offsets::{Commit, CommitPoint, high_watermark};
 use crate::partitioner_changes::PartitionerChanges;
 use crate::rejoin;
+use crate::rejoin::valid_end;
 use crate::repair::{Conclusion, Repairs, abort_after_lost_end};
 use crate::replica::{Following, Replica, ReplicaTable, Role};
 use crate::rpc::{CallId, CallOutput, CallTicket, PartitionRpc};
@@ -541,15 +541,10 @@ impl Replicas {
         partition: &PartitionAssignment,
     ) -> bool {
         let log = cx.logs.partition(id);
-        let end = match log.epochs().latest() {
-            Some(last_epoch) => partition.recovery.truncation_after(last_epoch),
-            // An emptied log has no epoch that tells its age. It is old unless the topic has been copied to since.
-            None if log.config().is_migrating && log.config().mirror_phase == Phase::Truncating => {
-                partition.recovery.truncations.last().map(|(_, end)| *end)
-            }
-            None => None,
-        };
-        let Some(end) = end.map(Offset).filter(|end| *end < log.log_end()) else { return false };
+        let end = valid_end(log, &partition.recovery);
+        if end == log.log_end() {
+            return false;
+        }
 
         let message = format!("truncating {}-{} from {} to {end}: fail-back", log.topic(), log.index(), log.log_end());
         self.table.take_offline(cx.logs, id);
@@ -560,7 +555,7 @@ impl Replicas {
         cx.log(LogLevel::Info, message);
         self.start_polling();
         self.table.set_resume_offset(id, None);
-        if end == Offset(0) || cx.logs.truncate(id, end, cx.actions) == Err(TruncateError::BelowLogStart) {
+        if cx.logs.truncate(id, end, cx.actions) == Err(TruncateError::BelowLogStart) {
             cx.logs.reset(id, end, cx.actions).expect("no other change is in progress");
         }
         true

@@ -43,6 +43,23 @@ fn replica_finds_the_lowest_truncation_that_it_has_missed() {
     assert_eq!(partition.leader_epoch, LeaderEpoch(3));
     let ends = [0, 1, 2, 3].map(|epoch| partition.recovery.truncation_after(LeaderEpoch(epoch)));
     assert_eq!(ends, [Some(10), Some(20), Some(20), None]);
+
+    cluster.apply(&[MetadataRecord::TruncateLogs { topic_id: TOPIC, ends: vec![0] }]);
+    cluster.expect(1, 4, &[1, 2], &[]);
+    assert!(cluster.assigned_at(1) > 0 && cluster.assigned_at(2) > 0);
+}
+
+#[test]
+fn truncation_waits_for_the_decision_about_a_replica_that_is_ahead() {
+    let mut cluster = cluster(&[1, 2], 1);
+    cluster.upgrade();
+    cluster.restart(2, PreviousShutdown::DataLoss);
+    cluster.report(2, log(0, 100, 0), false);
+
+    let truncation = [MetadataRecord::TruncateLogs { topic_id: TOPIC, ends: vec![10] }];
+    assert_eq!(cluster.try_apply(&truncation).err(), Some(ApplyError::TruncatesReplicaAhead(FIRST)));
+    cluster.elect(true);
+    cluster.apply(&truncation);
 }
 
 #[test]
