@@ -216,6 +216,7 @@ impl ClientInfo {
         let span_us = (2 * INTERVAL.0).saturating_sub(traffic.interval_end.saturating_duration_since(now).0);
         let seconds = span_us.min(age_us).max(RATE_SPAN_MIN.0) as f64 / 1e6;
         let rate = |count: fn(Counts) -> u64| (count(traffic.previous) + count(current)) as f64 / seconds;
+        let remaining_us = self.throttled_until.saturating_duration_since(now).0;
 
         ConnectionActivity {
             age_ms: (age_us / 1_000) as i64,
@@ -224,7 +225,7 @@ impl ClientInfo {
             out_rate: rate(|it| it.bytes_out) as i64,
             errors: self.errors,
             last_error: self.last_error.0,
-            throttled_ms: (self.throttled_us / 1_000) as i64,
+            throttled_ms: (self.throttled_us.saturating_sub(remaining_us) / 1_000) as i64,
             is_throttled: self.throttled_us > 0 && now < self.throttled_until.saturating_add(INTERVAL),
         }
     }

@@ -313,6 +313,15 @@ impl Quotas {
         }
     }
 
+    /// Records a Produce request. Returns the time in milliseconds until the client is within its quota again.
+    #[inline]
+    pub(crate) fn record_produce(&mut self, client: Client, bytes: usize, now: Instant) -> u32 {
+        let Some((index, limit)) = self.limit(client, Kind::Produce) else { return 0 };
+        self.record(client, Kind::Produce, bytes as f64, now);
+        let rate = &mut self.clients[index].meters.rates[Kind::Produce as usize];
+        rate.excess_ms(self.windows, limit, now.as_millis()).min(i32::MAX as u64) as u32
+    }
+
     /// Returns the rate and limit that apply to `client`, if any.
     fn rate(&mut self, client: Client, kind: Kind) -> Option<(&mut Rate, f64)> {
         let (index, limit) = self.limit(client, kind)?;

@@ -746,7 +746,11 @@ impl KafkaServer {
             connection.client = client;
             connection.affinity.record_request(request_cx.to.api);
             if api.appends_records {
-                cx.quotas.record(client, Kind::Produce, request_cx.request.frame.len() as f64, now);
+                // By the time of the response, all pipelined requests would have been admitted.
+                let excess_ms = cx.quotas.record_produce(client, request_cx.request.frame.len(), now);
+                if excess_ms > 0 {
+                    self.connections.throttle(request_cx.request.id.connection, now, excess_ms);
+                }
             }
         }
     }

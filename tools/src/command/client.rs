@@ -124,12 +124,23 @@ fn last_error(connection: &ListedConnection) -> Option<String> {
     (connection.activity.errors > 0).then(|| ErrorCode(connection.activity.last_error).to_string())
 }
 
-fn table(connections: &[ListedConnection], has_units: bool) -> Table {
-    let bytes = |rate: i64| if has_units { size::show(rate.unsigned_abs()) } else { rate.to_string() };
+/// Escapes a client id. On a terminal, it is shortened, since one long id would widen every row.
+fn client_cell(client_id: &str, is_terminal: bool) -> String {
+    const WIDTH_MAX: usize = 80;
+
+    let text = corelog_wire::printable::printable(&text_or_dash(client_id));
+    match text.char_indices().nth(WIDTH_MAX) {
+        Some((end, _)) if is_terminal => format!("{}...", &text[..end]),
+        Some(_) | None => text,
+    }
+}
+
+fn table(connections: &[ListedConnection], is_terminal: bool) -> Table {
+    let bytes = |rate: i64| if is_terminal { size::show(rate.unsigned_abs()) } else { rate.to_string() };
     let time = |ms: i64| {
         // Rounding up keeps a short throttle time visible.
         let seconds = ms.unsigned_abs().div_ceil(1_000);
-        if has_units {
+        if is_terminal {
             humantime::format_duration(Duration::from_secs(seconds)).to_string()
         } else {
             seconds.to_string()
@@ -156,7 +167,7 @@ fn table(connections: &[ListedConnection], has_units: bool) -> Table {
         let activity = connection.activity;
         let more = if connection.has_more_topics { ",..." } else { "" };
         table.row([
-            text_or_dash(&connection.client_id),
+            client_cell(&connection.client_id, is_terminal),
             connection.principal.clone(),
             connection.address.clone(),
             connection.broker.to_string(),
@@ -196,4 +207,18 @@ fn to_json(connection: &ListedConnection) -> Value {
         "topics": connection.topics,
         "moreTopics": connection.has_more_topics,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn client_id_is_escaped_and_fits_a_terminal() {
+        assert_eq!(client_cell("a\nb", true), r"a\u000ab");
+        assert_eq!(
+            [true, false].map(|is_terminal| client_cell(&"ë".repeat(128), is_terminal).chars().count()),
+            [83, 128]
+        );
+    }
 }

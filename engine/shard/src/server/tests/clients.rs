@@ -117,10 +117,11 @@ fn overlapping_throttle_times_count_once() {
     let throttle_ms = produce(&mut host, id, 1, 15_000).unwrap();
     assert_eq!(host.messages.iter().filter(|(_, line)| line.starts_with("throttling user \"alice\"")).count(), 1);
 
-    for (elapsed_ms, count) in [(0, 1), (throttle_ms as u64 + 9_999, 1), (1, 0)] {
+    for (elapsed_ms, count, total_ms) in [(9, 1, 9), (throttle_ms as u64 + 9_990, 1, throttle_ms), (1, 0, throttle_ms)]
+    {
         host.advance_ms(elapsed_ms);
         assert_eq!(list(&mut host, ConnectionQuery { only_throttled: true, ..ALL }).unwrap().count, count);
-        assert_eq!(find(&mut host, "alice").activity.throttled_ms, i64::from(throttle_ms));
+        assert_eq!(find(&mut host, "alice").activity.throttled_ms, i64::from(total_ms));
     }
 }
 

@@ -83,10 +83,12 @@ fn throttled_producer_stays() {
     let (mut host, id, _) = setup();
     let entity = QuotaEntity { user: Some(QuotaName::Default), ..Default::default() };
     let key = PRODUCER_BYTE_RATE.to_string();
-    let value = Some(QuotaLimit::new(10.0));
+    let value = Some(QuotaLimit::new(100.0));
     host.propose(&[MetadataRecord::ClientQuota { entity, key, value }]);
     host.apply_metadata();
-    send(&mut host, id, WINDOW);
+    // The request that would cause the move exceeds the quota.
+    send(&mut host, id, WINDOW - 1);
+    host.send_produce(id, "t", 1, &batch(&[&"x".repeat(1_000)]));
     host.commit();
     assert_eq!(offsets(&mut host, id).len(), WINDOW);
     assert!(host.moved.is_empty() && host.paused.contains(&id));

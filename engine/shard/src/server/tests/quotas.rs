@@ -95,6 +95,22 @@ fn producer_over_quota_is_throttled() {
 }
 
 #[test]
+fn pipelined_requests_do_not_pass_the_quota_together() {
+    let mut host = TestBroker::new();
+    host.create_topic("t", 1, &[]);
+    let id = host.open(1);
+    set_quota(&mut host, false, PRODUCER_BYTE_RATE, 100.0);
+    let throttle_ms = produce(&mut host, id, 1, 1_500).unwrap();
+    for _ in 0..3 {
+        assert_eq!(produce(&mut host, id, 1, 1_500), None);
+    }
+
+    host.advance_ms(throttle_ms as u64);
+    host.commit();
+    assert_eq!(host.shard().logs().iter().map(|log| log.log_end().0).sum::<i64>(), 2);
+}
+
+#[test]
 fn acks_0_producer_is_throttled() {
     let mut host = TestBroker::new();
     host.create_topic("t", 1, &[]);
