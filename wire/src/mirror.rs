@@ -9,11 +9,27 @@
 //! Every change raises the *mirror epoch*. Brokers refuse a change that does not, and an
 //! [import](crate::record_batch::import) with another epoch. A process that has missed a change is thereby fenced.
 
+use alloc::format;
+use alloc::string::{String, ToString};
 use alloc::vec::Vec;
 use core::fmt;
 
 /// The topic config that holds a [`MirrorState`].
 pub const STATE_CONFIG: &str = "corelog.mirror.state";
+
+/// The forks in one config. A value has at most 32 KiB, and brokers parse [`STATE_CONFIG`] for each replica that they open.
+const FORKS_PER_CONFIG: usize = 256;
+
+/// Returns the name of the config with the forks from partition `number * FORKS_PER_CONFIG` on.
+fn config_name(number: usize) -> String {
+    if number == 0 { STATE_CONFIG.into() } else { format!("{STATE_CONFIG}.{number}") }
+}
+
+/// Returns whether a topic config continues [`STATE_CONFIG`] with the forks of further partitions.
+pub fn is_continuation(name: &str) -> bool {
+    let number = name.strip_prefix(STATE_CONFIG).and_then(|suffix| suffix.strip_prefix('.'));
+    number.is_some_and(|it| it.len() <= 3 && it.parse::<u16>().is_ok())
+}
 
 /// A timestamp for ListOffsets that selects the offset from which the replica's compaction has read no record. It fails
 /// with `OFFSET_NOT_AVAILABLE` outside a fail-back, where that offset could still grow.
@@ -75,18 +91,18 @@ impl Fork {
     }
 
     fn parse(text: &str) -> Option<Self> {
-        let fork = match text.split('/').collect::<Vec<_>>()[..] {
-            [end] => Self::at(end.parse().ok()?),
-            [end, open, stable] => {
+        let fork = match text.split_once('/') {
+            None => Self::at(text.parse().ok()?),
+            Some((end, rest)) => {
+                let (open, stable) = rest.split_once('/')?;
                 Self { end: end.parse().ok()?, open: open.parse().ok()?, stable: stable.parse().ok()? }
             }
-            _ => return None,
         };
         (0..=fork.end).contains(&fork.stable).then_some(fork)
     }
 }
 
-/// The value of [`STATE_CONFIG`]. Its text form is `EPOCH:PHASE:FORKED_MS`, followed by `:FORK` for each partition.
+/// The state of a topic. Its text form is `EPOCH:PHASE:FORKED_MS`, followed by `:FORK` for each partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MirrorState {
     /// The mirror epoch.
@@ -114,6 +130,27 @@ impl MirrorState {
         let forks = fields.map(Fork::parse).collect::<Option<_>>()?;
         Some(Self { epoch, phase, forked_ms, forks })
     }
+
+    /// Reads the state from a topic's configs. Continuations that an earlier state has left are ignored.
+    pub fn from_configs<'a>(value_of: impl Fn(&str) -> Option<&'a str>) -> Self {
+        let mut parts = (0..).map_while(|number| value_of(&config_name(number)).and_then(Self::parse));
+        let mut state = parts.next().unwrap_or_default();
+        for part in parts.take_while(|part| part.epoch == state.epoch) {
+            state.forks.extend(part.forks);
+        }
+        state
+    }
+
+    /// Returns the configs that store the state in a topic with this many partitions. Those without a value are deleted.
+    pub fn to_configs(&self, partitions: usize) -> Vec<(String, Option<String>)> {
+        let mut chunks = self.forks.chunks(FORKS_PER_CONFIG);
+        let count = chunks.len().max(partitions.div_ceil(FORKS_PER_CONFIG));
+        let text = |forks: &[Fork]| Self { forks: forks.to_vec(), ..*self }.to_string();
+
+        let mut configs = Vec::from([(config_name(0), Some(text(chunks.next().unwrap_or_default())))]);
+        configs.extend((1..count).map(|number| (config_name(number), chunks.next().map(text))));
+        configs
+    }
 }
 
 impl fmt::Display for MirrorState {
@@ -132,8 +169,6 @@ impl fmt::Display for MirrorState {
 
 #[cfg(test)]
 mod tests {
-    use alloc::string::ToString;
-
     use super::*;
 
     #[test]
@@ -142,6 +177,21 @@ mod tests {
         let state = MirrorState::parse(text).unwrap();
         assert_eq!(state.forks, [Fork::at(0), Fork { end: 90, open: 2, stable: 85 }]);
         assert_eq!(state.to_string(), text);
+    }
+
+    #[test]
+    fn wide_state_continues_in_further_configs() {
+        let longest = |index| Fork { end: i64::MAX, open: u32::MAX, stable: i64::MAX - index };
+        let mut stored = alloc::collections::BTreeMap::new();
+        // The second state leaves a continuation of the first.
+        for (epoch, forks, partitions, configs) in [(1, 513, 513, 3), (2, 512, 0, 3), (3, 0, 513, 1)] {
+            let state = MirrorState { epoch, forks: (0..forks).map(longest).collect(), ..Default::default() };
+            stored.extend(state.to_configs(partitions));
+            assert_eq!(MirrorState::from_configs(|name| stored.get(name)?.as_deref()), state);
+            assert_eq!(stored.values().flatten().count(), configs);
+            assert!(stored.values().flatten().all(|text| text.len() <= crate::limits::STRING_BYTES_MAX));
+        }
+        assert!(stored.keys().all(|name| is_continuation(name) == (name != STATE_CONFIG)));
     }
 
     #[test]

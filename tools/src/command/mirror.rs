@@ -89,7 +89,7 @@ pub(crate) struct Mirror {
     #[arg(long, group = "mode", conflicts_with = "from")]
     fail_over: bool,
     /// Make a former primary at --bootstrap read-only, move the records that --from lacks to other topics, and exit
-    #[arg(long, group = "mode")]
+    #[arg(long, conflicts_with_all = ["fail_over", "verify", "cutover", "metrics"])]
     fail_back: bool,
     /// Address for /metrics (Prometheus) and /healthz, or `off`; port 0 picks a free port
     #[arg(long, value_name = "IP:PORT", default_value = "off", value_parser = metrics_address, conflicts_with = "mode")]
@@ -163,8 +163,7 @@ impl Mirror {
             options.connect.connect()?;
             switch::fail_over(&options.planner(false), &mut options.target())
         } else if self.fail_back {
-            let mut session = options.connected_session()?;
-            switch::fail_back(&session.planner, &mut session.source, &mut session.target)
+            options.connected_session()?.fail_back()
         } else if options.dry_run || options.verify || options.cutover {
             options.connected_session()?.run()
         } else {
@@ -275,6 +274,17 @@ impl Session<'_> {
             print(["all topics are cut over".to_owned()])?;
         }
         Ok(())
+    }
+
+    fn fail_back(&mut self) -> Result<()> {
+        switch::fail_back(&self.planner, &mut self.source, &mut self.target, self.options.dry_run)?;
+
+        // No mirror has seen the revocations of the outage. They cannot be told from ACLs that only this cluster needs.
+        let acls = self.retry(Self::read_acls)?;
+        let extra = acls.target.difference(&acls.source).map(settings::describe_acl);
+        print(extra.map(|acl| {
+            format!("the ACL {acl} is only in the target, and stays; if the source has revoked it, do so too")
+        }))
     }
 
     /// Fails if the source has received records since a cutover.
@@ -398,7 +408,7 @@ impl Session<'_> {
         }
 
         let summary = format!(
-            "also copied: the offsets of {}, {} and, at cutover, {} and {}",
+            "also copied: the offsets of {}, {} and, at cutover or by a standing mirror, {} and {}",
             count(groups.len() as u64, "group"),
             count(acls.source.len() as u64, "ACL"),
             count(settings.quotas.len() as u64, "quota"),
@@ -431,7 +441,11 @@ impl Session<'_> {
             self.target = self.target.duplicate();
             let jobs = self.options.jobs.into();
             let is_standing = self.planner.is_standing;
+            let own_count = own.len();
             self.copiers = Some(Copiers::start(&self.source, &mut self.target, own, jobs, is_standing, &self.totals)?);
+            if is_standing {
+                notice(format_args!("copying {own_count} of {}", count(pairs.len() as u64, "partition")));
+            }
         }
 
         self.pairs = pairs;

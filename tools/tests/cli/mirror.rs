@@ -2,15 +2,19 @@
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
+use std::os::unix::fs::FileExt;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog_client::client::ClientConfig;
 use corelog_client::driver::Driver;
+use corelog_client::log_copy::{self, Partition};
 use corelog_client::transactional_producer::{TransactionConfig, TransactionalProducer};
-use corelog_harness::broker::http_get;
+use corelog_harness::broker::{binary, http_get, previous_binary};
 use corelog_harness::cluster::Cluster as Nodes;
 use corelog_harness::{poll, wait_until};
+use corelog_wire::api::list_offsets::LATEST_TIERED_TIMESTAMP;
+use corelog_wire::ids::TopicId;
 use corelog_wire::record_batch::NewRecord;
 
 use super::migrate::{Running, commit, offsets, produce, records};
@@ -28,8 +32,13 @@ struct Mirror {
 
 impl Mirror {
     fn start(source: &Cluster, target: &Cluster) -> Self {
+        Self::start_with(source, target, &[])
+    }
+
+    fn start_with(source: &Cluster, target: &Cluster, options: &[&str]) -> Self {
         let log = tempfile::NamedTempFile::new().unwrap();
         let mut command = target.command(&["mirror", "--from", &source.bootstrap, "--metrics", "127.0.0.1:0"]);
+        command.args(options);
         Self { process: Running(command.stdout(Stdio::null()).stderr(log.reopen().unwrap()).spawn().unwrap()), log }
     }
 
@@ -184,6 +193,7 @@ fn swap_roles(round: u32, primary: &mut Site, standby: &Site, committed: &Mutex<
     assert_eq!(offsets(&standby.near, "readers"), [format!("plain 0 {round}")]);
     let wrong_way = standby.near.run(&["mirror", "--fail-back", "--from", &primary.near.bootstrap]);
     assert_eq!(wrong_way.status, 1, "{}", wrong_way.out);
+    assert!(wrong_way.err.contains("swap --from and --bootstrap"), "{}", wrong_way.err);
 
     // A commit is acknowledged before its markers are written.
     wait_until("the markers", || {
@@ -239,7 +249,10 @@ fn planned_round_trip_copies_only_new_records() {
     east.run_ok(&words("topic create t --config cleanup.policy=compact"));
     set(&east, "common");
     mirror(Some(&east), &west, "--cutover --idle 10ms");
+    let dry_run = || mirror(Some(&west), &east, "--fail-back --dry-run");
+    assert!(dry_run().contains("would become read-only, and lose its last 0 offsets"));
     set(&east, "late");
+    assert!(dry_run().contains("lose its last 1 offset"));
     set(&west, "new");
     east.assert_fails(&["mirror", "--verify", "--from", &west.bootstrap], 1, "needs `corelog mirror --fail-back`");
 
@@ -250,6 +263,124 @@ fn planned_round_trip_copies_only_new_records() {
     mirror(Some(&west), &east, "--cutover --idle 10ms");
     assert_eq!(values(&east, "t"), ["common", "new"]);
     assert_eq!(mirror(Some(&east), &west, "--fail-back"), "1 topic can follow the source\n");
+}
+
+/// Fails a topic over and back. Only its first and last partitions have records.
+fn check_wide_round_trip(partitions: u32) {
+    let [east, west] = [(); 2].map(|()| Cluster::spawn(&words(SMALL)));
+    let write = |cluster: &Cluster, value: &str| {
+        for index in [0, partitions - 1] {
+            cluster.run_ok_with(&words(&format!("produce t --partition {index}")), value.as_bytes());
+        }
+    };
+    east.run_ok(&words(&format!("topic create t --partitions {}", partitions - 1)));
+    east.run_ok(&words(&format!("topic alter t --partitions {partitions}")));
+    write(&east, "common");
+    mirror(Some(&east), &west, "--verify");
+    mirror(None, &west, "--fail-over");
+    write(&east, "late");
+    write(&west, "new");
+
+    let output = mirror(Some(&west), &east, "--fail-back");
+    assert_eq!(saved(&east, "t", &output), ["late"; 2]);
+    assert_eq!(values(&east, "t"), ["common"; 2]);
+    mirror(Some(&west), &east, "--verify");
+    let is_continued = |cluster: &Cluster| cluster.run_ok(&words("config get topic:t")).contains("mirror.state.1");
+    assert!(is_continued(&west) && !is_continued(&east));
+}
+
+#[test]
+fn forks_of_a_wide_topic_span_several_configs() {
+    check_wide_round_trip(257);
+}
+
+#[test]
+#[ignore = "long tier"]
+fn topic_that_needs_several_requests_to_create_fails_back_long_tier() {
+    check_wide_round_trip(10_001);
+}
+
+#[test]
+fn given_up_offsets_apply_to_no_other_records() {
+    let [east, west] = [(); 2].map(|()| Cluster::spawn(&words(SMALL)));
+    let configs = |cluster: &Cluster| cluster.run_ok(&words("config get topic:t"));
+    produce(&east, "t", 0..5);
+    east.run_ok(&words("config set topic:t corelog.lost.offsets=0:7-8,0:1-1,0:3-5"));
+    mirror(Some(&east), &west, "--cutover --idle 10ms");
+    assert!(!configs(&west).contains("0:1-1"));
+
+    mirror(Some(&west), &east, "--fail-back");
+    assert!(configs(&east).split_whitespace().any(|word| word == "0:1-1,0:3-4"), "{}", configs(&east));
+}
+
+#[test]
+#[ignore = "full tier"]
+fn tiered_topic_fails_back_unless_diverged_records_are_uploaded() {
+    let stores = [(); 2].map(|()| tempfile::tempdir().unwrap());
+    let [east, west] = stores.each_ref().map(|store| {
+        Cluster::spawn(&words(&format!(
+            "{SMALL} --set remote.log.storage.system.enable=true --set corelog.remote.storage.url=file://{}",
+            store.path().display()
+        )))
+    });
+    let await_upload = |topic: &str, end: i64| wait_until("the upload", || last_tiered_offset(&east, topic) == end - 1);
+    for topic in ["local", "uploaded"] {
+        let configs = "--config remote.storage.enable=true --config corelog.remote.upload.interval.ms=1000";
+        east.run_ok(&words(&format!("topic create {topic} {configs}")));
+        produce(&east, topic, 0..3);
+    }
+    await_upload("local", 3);
+    east.run_ok(&words("config set topic:local corelog.remote.upload.interval.ms=3600000"));
+    mirror(Some(&east), &west, "--cutover --idle 10ms");
+    for topic in ["local", "uploaded"] {
+        produce(&east, topic, 3..5);
+        produce(&west, topic, 7..8);
+    }
+    await_upload("uploaded", 5);
+
+    let refused = east.run(&["mirror", "--fail-back", "--from", &west.bootstrap]);
+    assert!(refused.status == 1 && refused.err.contains("the object store has its later records"), "{}", refused.err);
+    assert_eq!(values(&east, "uploaded").len(), 5);
+    east.run_ok(&words("topic delete uploaded"));
+    mirror(Some(&west), &east, "--fail-back");
+    mirror(Some(&west), &east, "--verify");
+    for topic in ["local", "uploaded"] {
+        assert_eq!(saved(&east, topic, &refused.out), ["3", "4"]);
+        assert_eq!(values(&east, topic), ["0", "1", "2", "7"]);
+    }
+}
+
+fn last_tiered_offset(cluster: &Cluster, topic: &str) -> i64 {
+    let mut driver = Driver::new(ClientConfig::new(vec![cluster.bootstrap.parse().unwrap()]));
+    let partition = Partition { topic: topic.into(), topic_id: TopicId::ZERO, index: 0 };
+    let call = log_copy::list_offsets(vec![(partition.clone(), LATEST_TIERED_TIMESTAMP)], false);
+    log_copy::decode_list_offsets(&driver.call(call).unwrap(), &[partition]).unwrap().remove(0).unwrap_or(-1)
+}
+
+#[test]
+#[ignore = "long tier"]
+fn fail_back_needs_all_nodes_upgraded_long_tier() {
+    let (mut nodes, east) = multi_node::start_nodes_with(2, Nodes::small().binary(&previous_binary()));
+    let west = Cluster::spawn(&words(SMALL));
+    multi_node::create_topic(&east, "t", 1, 2);
+    produce(&east, "t", 0..2);
+    mirror(Some(&east), &west, "--cutover --idle 10ms");
+
+    for id in [1, 2] {
+        for asked in [1, 2] {
+            let node = Cluster { bootstrap: nodes.address(asked).to_string(), broker: None };
+            node.assert_fails(&["mirror", "--fail-back", "--from", &west.bootstrap], 1, "0.5 or later");
+        }
+        produce(&east, "t", 7..8);
+
+        assert!(nodes.node_mut(id).stop().success());
+        nodes.node_mut(id).change_options(|options| options.binary(&binary()));
+        nodes.restart(id);
+        assert_eq!(east.run(&words("cluster health --wait 60")).status, 0);
+    }
+    let output = mirror(Some(&west), &east, "--fail-back");
+    assert_eq!(saved(&east, "t", &output), ["7", "7"]);
+    assert_eq!(values(&east, "t"), ["0", "1"]);
 }
 
 #[test]
@@ -366,6 +497,7 @@ fn source_that_rewrote_records_is_not_followed() {
     service.await_log("t-0 differs from its copy at offset 1");
     let lag = |topic| service.metric(&format!("lag_seconds{{topic=\"{topic}\"}}"));
     wait_until("only that topic lags", || lag("other").is_some_and(|other| lag("t") > Some(other + 1.0)));
+    assert_eq!(service.metric("problems"), Some(1.0));
     assert!(service.metric("sync_age_seconds").is_some() && service.metric("missed_offsets_total") == Some(0.0));
 
     mirror(None, &target, "--fail-over");
@@ -373,4 +505,119 @@ fn source_that_rewrote_records_is_not_followed() {
     assert_eq!(saved(&source, "t", &output), ["0", "7", "8"]);
     mirror(Some(&target), &source, "--verify");
     assert_eq!(values(&source, "t"), ["0", "1"]);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn offline_partition_of_the_standby_stops_no_other_group_offsets() {
+    let source = Cluster::spawn(&words(SMALL));
+    let (mut nodes, target) = multi_node::start_nodes_with(3, Nodes::small().set("offsets.topic.num.partitions", "1"));
+    source.run_ok(&words("topic create unreplicated --partitions 3"));
+    multi_node::create_topic(&target, "t", 1, 3);
+    produce(&source, "t", 0..2);
+    commit(&source, "readers", "t", 1);
+    mirror(Some(&source), &target, "--verify");
+
+    nodes.node_mut(3).stop();
+    commit(&source, "readers", "t", 2);
+    let _service = Mirror::start(&source, &target);
+    wait_until("the group", || offsets(&target, "readers") == ["t 0 2"]);
+}
+
+/// Starts two clusters that allow everything on the resources without ACLs.
+fn with_authorizer() -> [Cluster; 2] {
+    let options = format!(
+        "{SMALL} --set authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer \
+         --set allow.everyone.if.no.acl.found=true"
+    );
+    [(); 2].map(|()| Cluster::spawn(&words(&options)))
+}
+
+#[test]
+#[ignore = "full tier"]
+fn deletions_during_an_outage_are_listed_and_do_not_stop_the_mirror() {
+    let [east, west] = with_authorizer();
+    for topic in ["kept", "gone"] {
+        produce(&west, topic, 0..1);
+    }
+    west.run_ok(&words("acl add --principal bob --operation read --topic other"));
+    mirror(Some(&west), &east, "--cutover --idle 10ms");
+    mirror(Some(&east), &west, "--fail-back");
+    mirror(None, &west, "--fail-over");
+    west.run_ok(&words("topic delete gone"));
+    west.run_ok(&words("acl remove --principal bob --yes"));
+    produce(&west, "new", 0..1);
+
+    let output = mirror(Some(&west), &east, "--fail-back");
+    assert!(output.contains("topic gone is only in the target") && output.contains("User:bob"), "{output}");
+    let service = Mirror::start(&west, &east);
+    service.await_log("copying 2 of 2 partitions");
+    assert_eq!(service.metric("problems"), Some(0.0));
+}
+
+#[test]
+#[ignore = "full tier"]
+fn denied_and_missing_topics_are_problems_that_stop_no_other() {
+    let [source, target] = with_authorizer();
+    for topic in ["allowed", "denied"] {
+        produce(&source, topic, 0..1);
+    }
+    source.run_ok(&words("acl add --principal ANONYMOUS --operation read --topic denied"));
+
+    let service = Mirror::start_with(&source, &target, &["--topic", "allowed,denied,typo"]);
+    for text in ["configs of denied", "topic typo does not exist", "copying 1 of 1 partition"] {
+        service.await_log(text);
+    }
+    assert_eq!(service.metric("problems"), Some(2.0));
+}
+
+#[test]
+#[ignore = "full tier"]
+fn instance_without_its_source_gives_up_its_share_and_reports_lag() {
+    let [mut source, target] = [(); 2].map(|()| Cluster::spawn(&words(SMALL)));
+    produce(&source, "t", 0..1);
+    let start = |source: &Cluster| Mirror::start_with(source, &target, &["--timeout", "2"]);
+    let has_members = || target.run(&words("group list")).out.contains("Stable");
+    let _running = start(&source);
+    wait_until("the instance joins", has_members);
+
+    let _dir = source.kill();
+    let restarted = start(&source);
+    wait_until("the instance leaves", || !has_members());
+    restarted.await_log("source: ");
+    assert!(restarted.metric(r#"lag_seconds{topic="*"}"#) > Some(1.0));
+}
+
+#[test]
+#[ignore = "full tier"]
+fn standby_that_lost_a_commit_marker_copies_it_again() {
+    /// A commit marker's record, up to its coordinator epoch.
+    const COMMIT: &[u8] = b"\x20\0\0\0\x08\0\0\0\x01\x0c\0\0";
+
+    let [source, mut target] = [(); 2].map(|()| Cluster::spawn(&words(SMALL)));
+    source.run_ok(&words("topic create t"));
+    let service = Mirror::start(&source, &target);
+    let mut producer = Producer::new(&source, "t");
+    producer.write("committed");
+    wait_until("the record", || !target.run(&words("consume t --exit --isolation read_uncommitted")).out.is_empty());
+    producer.end(true);
+    wait_until("the marker", || values(&target, "t") == ["committed"]);
+    drop(service);
+
+    // Later commits on every shard tell the corruption from a torn write.
+    target.run_ok(&words("topic create own --partitions 4"));
+    fill(&target, "own", 4, 1);
+    let dir = target.kill();
+    let shards = std::fs::read_dir(dir.path().join("data")).unwrap().flat_map(|it| it.unwrap().path().read_dir());
+    for path in shards.flatten().map(|it| it.unwrap().path()).filter(|it| it.to_str().unwrap().contains("/journal-")) {
+        let bytes = std::fs::read(&path).unwrap();
+        if let Some(at) = bytes.windows(COMMIT.len()).position(|window| window == COMMIT) {
+            std::fs::File::options().write(true).open(path).unwrap().write_all_at(&[0], at as u64).unwrap();
+        }
+    }
+
+    target.restart(dir, &["--accept-loss"]);
+    assert!(values(&target, "t").is_empty(), "the marker is lost");
+    mirror(Some(&source), &target, "--verify");
+    assert_eq!(values(&target, "t"), ["committed"]);
 }

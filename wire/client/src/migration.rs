@@ -5,7 +5,7 @@ use corelog_wire::record_batch::import::{ACTIVE_CONFIG, SOURCE_CONFIG};
 
 use crate::admin::ConfigEntry;
 
-/// The topic configs that hold the state.
+/// The topic configs that hold the state, apart from the further forks of a wide topic.
 pub const CONFIGS: [&str; 3] = [ACTIVE_CONFIG, SOURCE_CONFIG, STATE_CONFIG];
 
 /// The migration state of a topic.
@@ -24,14 +24,13 @@ pub struct MigrationState<'a> {
 impl<'a> MigrationState<'a> {
     /// Reads the state from the configs of a topic.
     pub fn of(configs: &'a [ConfigEntry]) -> Self {
-        let value =
-            |key| configs.iter().find(|it| it.name == key).and_then(|it| it.value.as_deref()).unwrap_or_default();
+        let find = |key: &str| configs.iter().find(|it| it.name == key).and_then(|it| it.value.as_deref());
+        let value = |key| find(key).unwrap_or_default();
         let (source, cutover_ends) = match value(SOURCE_CONFIG).rsplit_once('@') {
             Some((source, ends)) => (source, Some(ends)),
             None => (value(SOURCE_CONFIG), None),
         };
-        // Brokers accept only valid values.
-        let mirror = MirrorState::parse(value(STATE_CONFIG)).unwrap_or_default();
+        let mirror = MirrorState::from_configs(find);
         Self { is_active: value(ACTIVE_CONFIG) == "true", source, cutover_ends, mirror }
     }
 

@@ -15,6 +15,7 @@ use corelog_wire::api::describe_configs::{
     CLIENT_METRICS_SOURCE, DEFAULT_SOURCE, DYNAMIC_BROKER_SOURCE, DYNAMIC_DEFAULT_BROKER_SOURCE, GROUP_SOURCE,
     STATIC_BROKER_SOURCE, TOPIC_SOURCE,
 };
+use corelog_wire::mirror;
 
 use super::broker::{BrokerConfig, ListenerKey, Values, is_dynamic, is_reloadable, row, rows};
 use super::client_metrics::CLIENT_METRICS_KEYS;
@@ -117,7 +118,13 @@ pub fn describe_topic(
             synonyms,
         }
     };
-    described_topic_keys(overrides).filter(|row| is_requested(row.name)).map(describe).collect()
+    let mut all: Vec<_> = described_topic_keys(overrides).filter(|row| is_requested(row.name)).map(describe).collect();
+
+    for (name, value) in overrides.iter().filter(|(name, _)| mirror::is_continuation(name) && is_requested(name)) {
+        let description = ConfigDescription::read_only(name.clone(), value, "Continues corelog.mirror.state.");
+        all.push(ConfigDescription { source: TOPIC_SOURCE, ..description });
+    }
+    all
 }
 
 /// Returns the keys that responses list for a topic with the given overrides: an internal key only if it is set.

@@ -8,6 +8,8 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
+use corelog_wire::mirror;
+
 use super::broker::{BrokerConfig, is_broker_key, row};
 use super::error::{ConfigError, ConfigErrorKind, Hint};
 use super::group::{GROUP_KEYS, GroupConfig};
@@ -76,6 +78,10 @@ impl TopicConfig {
     fn set(&mut self, name: &str, text: &str) -> Result<(), ConfigError> {
         if name == INTERNAL_SEGMENT_BYTES.name {
             return INTERNAL_SEGMENT_BYTES.parse(text).map(drop);
+        }
+        // Only a change of the state reads these.
+        if mirror::is_continuation(name) {
+            return Ok(());
         }
         let row = find(TOPIC_KEYS, name).ok_or_else(|| unknown_topic_key(name))?;
         let value = row.parse(text)?;

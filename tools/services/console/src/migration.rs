@@ -43,7 +43,7 @@ fn badge(state: &MigrationState<'_>) -> Badge {
         (true, Phase::Fencing | Phase::Aborting) => Badge::warning("Failing over"),
         (true, Phase::Saving | Phase::Truncating) => Badge::warning("Failing back"),
         (true, Phase::Saved) => Badge::warning("Saved by a fail-back"),
-        (true, Phase::Following | Phase::CutOver | Phase::FailedOver) => Badge::warning("Copying"),
+        (true, Phase::Following | Phase::CutOver | Phase::FailedOver) => Badge::good("Read-only copy"),
     }
 }
 
@@ -91,9 +91,8 @@ pub(crate) fn show(session: &mut Session, query: &Query) -> PageResult {
         .render(&copies)?;
 
     let copying = copies.iter().filter(|it| it.state.is_active && it.state.mirror.phase != Phase::Saved).count();
-    let badges = if copying > 0 { vec![Badge::warning("Not cut over")] } else { Vec::new() };
     Ok(Markup::of(&MigrationPage {
-        heading: Heading { badges, ..Heading::new("Migration") },
+        heading: Heading::new("Migration"),
         copying,
         cut_over: copies.iter().filter(|it| !it.state.is_active).count(),
         partitions: copies.iter().map(|it| it.topic.partitions.len()).sum(),

@@ -34,7 +34,8 @@ const FATAL_RETRY_AFTER: Duration = Duration::from_secs(30);
 /// The interval at which all positions are read again, in case the target has lost records that were not synced.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 
-const LOST: &str = "the source has lost records, so delete the topic from the target and start again";
+const LOST: &str = "the source has lost records, and the target may have their only copy; \
+                    keep them with `corelog mirror --fail-over`, or delete the topic from the target and start again";
 
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().expect("a panic aborts the command")
@@ -175,6 +176,11 @@ impl Cursor {
         Some((self.copied.as_ref()?.end - i64::from(self.is_comparing)).max(self.source_start))
     }
 
+    fn succeed(&mut self) {
+        self.failures = None;
+        lock(&self.lag).is_stopped = false;
+    }
+
     /// Postpones the partition, or returns an error that ends the command.
     fn fail(&mut self, error: Error) -> Result<()> {
         let since = self.failures.map_or_else(Instant::now, |(first, _)| first);
@@ -185,6 +191,7 @@ impl Cursor {
             }
             Error::Fatal(message) if self.is_standing => {
                 notice(message);
+                lock(&self.lag).is_stopped = true;
                 FATAL_RETRY_AFTER
             }
             Error::Fatal(_) => return Err(error),
@@ -368,7 +375,7 @@ impl Copier {
         let next = next_import(chunk, &copied, cursor.pair.epoch, self.request_bytes_max);
         let next = next.map_err(|reason| self.source.fatal(format_args!("{}: {reason}", cursor.pair.source)))?;
         let Some((header, batches)) = next else {
-            cursor.failures = None;
+            cursor.succeed();
             return Ok(None);
         };
 
@@ -431,7 +438,7 @@ impl Copier {
                     lock(&cursor.lag).handle_copied(copied.end);
                     // A successful probe says nothing about the request that failed.
                     if cursor.copied.replace(copied.clone()).is_some() {
-                        cursor.failures = None;
+                        cursor.succeed();
                     }
                     let previous = std::mem::replace(&mut cursor.counted, copied.clone());
                     self.totals.count(&cursor.pair.target, &import, copied.start.min(previous.end) - previous.start);

@@ -3,14 +3,14 @@
 //! They keep their partitions, offsets and the outcomes of their transactions. Besides the batches from the fork on, those
 //! of the transactions that were open at the fork are saved, because the fail-over has aborted them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use corelog_client::admin::{self, NewTopic};
 use corelog_client::call::Target;
 use corelog_client::log_copy::{self, Partition, encode_import};
-use corelog_metadata::limits::TOPIC_NAME_BYTES_MAX;
+use corelog_metadata::limits::{PARTITIONS_PER_REQUEST_MAX, TOPIC_NAME_BYTES_MAX};
 use corelog_wire::api::describe_configs::TOPIC_RESOURCE;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::mirror::{Fork, MirrorState, Phase, STATE_CONFIG};
@@ -19,11 +19,13 @@ use corelog_wire::record_batch::{RecordBatch, batches};
 
 use super::logs::{self, LogEnd, now_ms};
 use super::remote::{RETRY_AFTER, Remote, Result, print};
-use super::topics::{Described, partitions_of, value_of};
+use super::topics::{Described, add_partitions, partitions_of, value_of};
 use super::transition::{FormerLog, successor, truncation_point};
 use crate::output::count;
 
 const FETCH_BYTES: i32 = 1 << 20;
+/// The batches that are fetched from the source in one round trip.
+const COMPARED_AT_ONCE: usize = 32;
 /// The time for which an in-sync replica may fail to report the extent of its compaction.
 const REPLICA_WAIT: Duration = Duration::from_secs(10);
 
@@ -37,7 +39,7 @@ pub(super) fn save(
 ) -> Result<MirrorState> {
     let retention_ms = primary.tombstone_retention_ms;
     let may_miss_tombstones = retention_ms.is_some_and(|ms| now_ms().saturating_sub(former.state.forked_ms) >= ms);
-    let originals = partitions_of(&primary.description);
+    let rewritten = find_rewritten(source, primary, target, &former.state.forks, logs)?;
 
     let mut saved_partitions = Vec::new();
     let mut points = Vec::new();
@@ -45,14 +47,7 @@ pub(super) fn save(
     for (index, log) in logs.iter().enumerate() {
         let partition = &log.partition;
         let fork = former.state.forks.get(index).copied().unwrap_or_default();
-        let last_common = fork.end.min(log.end) - 1;
-        let mut is_rewritten = false;
-        if last_common >= log.start
-            && let Some(original) = originals.get(index)
-            && let Some(chunk) = logs::fetch(source, original, last_common, 1)?
-        {
-            is_rewritten = logs::contradicts(target, partition, last_common, &chunk)?;
-        }
+        let is_rewritten = rewritten.contains(&partition.index);
 
         // It is not known where a rewritten log begins to differ.
         let common = if is_rewritten { Fork::at(0) } else { fork };
@@ -60,7 +55,7 @@ pub(super) fn save(
             if saved_partitions.is_empty() {
                 saved_partitions = create_topic(target, former)?;
             }
-            let copy = saved_partitions.get(index).ok_or_else(|| target.fatal(format_args!("{partition} is new")))?;
+            let copy = &saved_partitions[index];
             let records = count(save_partition(target, log, common, copy)?, "record");
             lines.push(format!(
                 "{partition}: diverged at offset {}; saved {records} in topic {}",
@@ -70,8 +65,8 @@ pub(super) fn save(
 
         let is_compacted = former.tombstone_retention_ms.is_some();
         let uncompacted_from = if is_compacted { uncompacted_from(target, former, partition) } else { Some(0) };
-        let point =
-            truncation_point(fork, FormerLog { log: log.fork(), is_rewritten, uncompacted_from, may_miss_tombstones });
+        let log = FormerLog { start: log.start, log: log.fork(), is_rewritten, uncompacted_from, may_miss_tombstones };
+        let point = truncation_point(fork, log);
         if let Err(reason) = point {
             lines.push(format!("{partition}: will be copied from its start, because {reason}"));
         }
@@ -80,6 +75,35 @@ pub(super) fn save(
 
     print(lines)?;
     Ok(successor(&former.state, Phase::Truncating, points))
+}
+
+/// Returns the indexes of the logs whose last batch before the fork differs from that of `primary`.
+fn find_rewritten(
+    source: &mut Remote,
+    primary: &Described,
+    target: &mut Remote,
+    forks: &[Fork],
+    logs: &[LogEnd],
+) -> Result<BTreeSet<i32>> {
+    let mut compared = Vec::new();
+    for ((original, fork), log) in partitions_of(&primary.description).into_iter().zip(forks).zip(logs) {
+        let last_common = fork.end.min(log.end) - 1;
+        if last_common >= log.start {
+            compared.push((original, last_common));
+        }
+    }
+
+    let mut rewritten = BTreeSet::new();
+    for compared in compared.chunks(COMPARED_AT_ONCE) {
+        for ((original, offset), chunk) in compared.iter().zip(logs::fetch_each(source, compared, 1)?) {
+            if let Some(chunk) = chunk
+                && logs::contradicts(target, &logs[original.index as usize].partition, *offset, &chunk)?
+            {
+                rewritten.insert(original.index);
+            }
+        }
+    }
+    Ok(rewritten)
 }
 
 /// Returns the offset from which no replica has compacted, if all of them tell.
@@ -116,7 +140,7 @@ fn create_topic(target: &mut Remote, former: &Described) -> Result<Vec<Partition
     let configs = [(ACTIVE_CONFIG, "true"), (SOURCE_CONFIG, &former.identity), (STATE_CONFIG, &state)];
     let topic = NewTopic {
         name: name.clone(),
-        partitions: Some(original.partitions.len() as i32),
+        partitions: Some(original.partitions.len().min(PARTITIONS_PER_REQUEST_MAX) as i32),
         // A broker may not have survived the outage.
         replication_factor: original.partitions.iter().map(|it| it.isr.len().max(1) as i16).max(),
         configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
@@ -134,8 +158,13 @@ fn create_topic(target: &mut Remote, former: &Described) -> Result<Vec<Partition
         return Err(target.fatal(format_args!("topic {name} has other records; delete it")));
     }
     let described = target.call(admin::describe_topics(Some(vec![name.clone()])), admin::decode_describe_topics)?;
-    let found = described.iter().find(|topic| topic.error.is_none());
-    found.map(partitions_of).ok_or_else(|| target.transient(format_args!("topic {name} is being created")))
+    if let Some(found) = described.iter().find(|topic| topic.error.is_none()) {
+        if found.partitions.len() >= original.partitions.len() {
+            return Ok(partitions_of(found));
+        }
+        add_partitions(target, found, original.partitions.len())?;
+    }
+    Err(target.transient(format_args!("topic {name} is being created")))
 }
 
 /// Passes the batches that start below the end of `offsets` to `visit`, one response at a time.

@@ -3,6 +3,7 @@
 //! The instances are the members of a consumer group of the target that subscribes to nothing. Each derives its share from
 //! the list of members. Imports are idempotent, so shares may overlap while the lists differ, and nothing needs a lease.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -52,30 +53,40 @@ pub(super) fn group_id(source_cluster: &str, included: &[String], excluded: &[St
     format!("corelog-mirror-{source_cluster}-{:08x}", murmur2(selection.as_bytes()))
 }
 
-/// Starts a thread that keeps `share` up to date. At an interrupt, it leaves the group and ends.
+/// Starts a thread that keeps `share` up to date. It is a member only while `can_copy` is set, so that the others take over
+/// from an instance that has lost the source. At an interrupt, it leaves the group and ends.
 pub(super) fn join(
     target: ClientConfig,
     group: Arc<str>,
     share: Arc<Mutex<Share>>,
+    can_copy: Arc<AtomicBool>,
     interrupt: Interrupt,
 ) -> JoinHandle<()> {
     std::thread::spawn(move || {
         let publish = |new| *share.lock().expect("a panic aborts the command") = new;
         let started = Instant::now();
-        while let Err(reason) = take_part(&target, &group, publish, &interrupt) {
+        let is_wanted = || can_copy.load(Ordering::Relaxed) && !interrupt.is_set();
+        while !interrupt.is_set() {
+            if is_wanted()
+                && let Err(reason) = take_part(&target, &group, publish, is_wanted)
+            {
+                warn_if_lasting(
+                    started,
+                    &format!("target: cannot share the partitions through group {group}: {reason}"),
+                );
+            }
             publish(Share::default());
-            warn_if_lasting(started, &format!("target: cannot share the partitions through group {group}: {reason}"));
             std::thread::sleep(HEARTBEAT_INTERVAL);
         }
     })
 }
 
-/// Runs one membership, until an interrupt or its failure.
+/// Runs one membership, until it fails or is no longer wanted.
 fn take_part(
     target: &ClientConfig,
     group: &Arc<str>,
     publish: impl Fn(Share),
-    interrupt: &Interrupt,
+    is_wanted: impl Fn() -> bool,
 ) -> Result<(), String> {
     let client_id = format!("corelog-mirror-{:x}", random_id());
     let mut driver = Driver::new(ClientConfig { client_id: client_id.clone(), ..target.clone() });
@@ -87,7 +98,7 @@ fn take_part(
         ..GroupConfig::new(group, Vec::new())
     });
 
-    while !interrupt.is_set() {
+    while is_wanted() {
         if let Some(GroupEvent::Failed(error)) = driver.until(HEARTBEAT_INTERVAL, |client| client.take_group_event()) {
             return Err(error.to_string());
         }

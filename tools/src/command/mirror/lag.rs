@@ -16,11 +16,13 @@ pub(super) struct Lag {
     started_ms: Option<i64>,
     /// End offsets of the source that the copy has yet to reach, with their times.
     samples: VecDeque<(i64, i64)>,
+    /// Whether an error that needs the operator has stopped the copy.
+    pub(super) is_stopped: bool,
 }
 
 impl Lag {
     pub(super) fn new(now_ms: i64) -> Self {
-        Self { complete_ms: now_ms, started_ms: Some(now_ms), samples: VecDeque::new() }
+        Self { complete_ms: now_ms, started_ms: Some(now_ms), samples: VecDeque::new(), is_stopped: false }
     }
 
     /// Records that the source ended at or below `end` at `at_ms`. `next_ms` is the timestamp of the next batch to copy.

@@ -87,18 +87,29 @@ pub(super) fn abort_transactions(target: &mut Remote, logs: &[LogEnd]) -> Result
 
 /// Fetches at least one batch from `offset` on, if there is any. Returns `None` if the offset is out of range.
 pub(super) fn fetch(remote: &mut Remote, partition: &Partition, offset: i64, max_bytes: i32) -> Result<Option<Chunk>> {
+    Ok(fetch_each(remote, &[(partition.clone(), offset)], max_bytes)?.remove(0))
+}
+
+/// Runs a [`fetch`] for each partition and offset, concurrently.
+pub(super) fn fetch_each(
+    remote: &mut Remote,
+    offsets: &[(Partition, i64)],
+    max_bytes: i32,
+) -> Result<Vec<Option<Chunk>>> {
     let options = FetchOptions { max_bytes, max_wait_ms: 0, read_committed: false };
-    let entries = vec![(partition.clone(), offset)];
-    let mut results =
-        remote.scatter(entries, SizeLimit::NONE, |it| log_copy::fetch(it, options), log_copy::decode_fetch);
-    match results.pop().expect("one result per partition") {
-        Ok(chunk) if chunk.records.is_empty() && offset < chunk.high_watermark => {
+    // Only the first partition of a request is sure to get a batch.
+    let one_each = SizeLimit { entry_bytes: |_| 1, bytes_max: 1 };
+    let results = remote.scatter(offsets.to_vec(), one_each, |it| log_copy::fetch(it, options), log_copy::decode_fetch);
+
+    let chunks = offsets.iter().zip(results).map(|((partition, offset), result)| match result {
+        Ok(chunk) if chunk.records.is_empty() && *offset < chunk.high_watermark => {
             Err(remote.transient(format_args!("{partition} is not readable at {offset}")))
         }
         Ok(chunk) => Ok(Some(chunk)),
         Err(PartitionError { code: ErrorCode::OFFSET_OUT_OF_RANGE, .. }) => Ok(None),
         Err(PartitionError { error, .. }) => Err(error),
-    }
+    });
+    chunks.collect()
 }
 
 pub(super) fn first_batch(chunk: &Chunk) -> Option<RecordBatch<'_>> {

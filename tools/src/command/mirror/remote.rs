@@ -83,6 +83,11 @@ impl Remote {
         Self::new(self.role, self.needs, self.config.clone())
     }
 
+    /// Like [`Self::duplicate`], with another request timeout.
+    pub(super) fn with_timeout(&self, request_timeout: Duration) -> Self {
+        Self::new(self.role, self.needs, ClientConfig { request_timeout, ..self.config.clone() })
+    }
+
     pub(super) fn timeout(&self) -> Duration {
         self.config.request_timeout
     }
@@ -142,13 +147,22 @@ impl Remote {
 
     /// Returns the configs of resources of one kind, by name.
     pub(super) fn configs(&mut self, kind: i8, names: &[&str]) -> Result<BTreeMap<String, Vec<ConfigEntry>>> {
+        self.configs_of_each(kind, names)?.into_iter().map(|(name, entries)| Ok((name, entries?))).collect()
+    }
+
+    /// Like [`Self::configs`], with a result for each resource.
+    pub(super) fn configs_of_each(
+        &mut self,
+        kind: i8,
+        names: &[&str],
+    ) -> Result<BTreeMap<String, Result<Vec<ConfigEntry>>>> {
         let mut configs = BTreeMap::new();
         for names in names.chunks(RESOURCES_PER_REQUEST) {
             let resources = names.iter().map(|name| Resource { kind, name: (*name).to_owned() }).collect();
             let call = admin::describe_configs(resources, None, false);
             for (Resource { name, .. }, result) in self.call(call, admin::decode_describe_configs)? {
-                let mut entries = result.map_err(|error| self.rejected(format_args!("configs of {name}"), &error))?;
-                for entry in &mut entries {
+                let mut entries = result.map_err(|error| self.rejected(format_args!("configs of {name}"), &error));
+                for entry in entries.iter_mut().flatten() {
                     entry.synonyms = Vec::new();
                 }
                 configs.insert(name, entries);

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
@@ -15,8 +15,9 @@ use prometheus_client::registry::Registry;
 use super::copy::{Totals, lock};
 use super::instances::{self, Share};
 use super::logs::now_ms;
-use super::remote::{Error, RETRY_AFTER, Result, warn_if_lasting};
+use super::remote::{Error, RETRY_AFTER, Remote, Result, warn_if_lasting};
 use super::settings::{self, Settings};
+use super::topics::{State, partitions_of};
 use super::{SYNC_INTERVAL, Session, groups, pause_after};
 use crate::exit::Failure;
 use crate::interrupt::Interrupt;
@@ -24,13 +25,18 @@ use crate::output::{count, notice};
 
 /// The time between comparisons of quotas and group configs, and the least time between reports of deleted records.
 const SLOW_INTERVAL: Duration = Duration::from_secs(60);
+/// A cluster counts as out of reach if it does not respond in this time, or within a shorter `--timeout`.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time after a signal in which the instance leaves its group.
 const STOP_GRACE: Duration = Duration::from_secs(3);
 
 /// The state that `/metrics` shows.
+#[derive(Default)]
 struct Status {
     totals: Arc<Totals>,
     share: Arc<Mutex<Share>>,
+    /// Set by a plan, and cleared when a cluster is out of reach or refuses the next one.
+    can_copy: Arc<AtomicBool>,
     /// The start of the last comparison of the clusters that had no error.
     synced_ms: AtomicI64,
     problems: AtomicI64,
@@ -41,17 +47,24 @@ impl Status {
         let now_ms = now_ms();
         let by_topic = Family::<[(&str, String); 1], Gauge<f64, AtomicU64>>::default();
         let lags = lock(&self.totals.lags).clone();
+        let mut problems = self.problems.load(Ordering::Relaxed);
         for (partition, lag) in &lags {
             let gauge = by_topic.get_or_create(&[("topic", partition.topic.to_string())]);
             gauge.set(gauge.get().max(lock(lag).seconds(now_ms)));
+            problems += i64::from(lock(lag).is_stopped);
+        }
+
+        // The alert needs a series even if the topics are not known.
+        let sync_age = (now_ms - self.synced_ms.load(Ordering::Relaxed)).max(0) as f64 / 1e3;
+        if lags.is_empty() && !self.can_copy.load(Ordering::Relaxed) {
+            by_topic.get_or_create(&[("topic", "*".to_owned())]).set(sync_age);
         }
 
         let mut registry = Registry::with_prefix("corelog_mirror");
         registry.register("lag_seconds", "Age of the newest state of the source that is completely copied", by_topic);
-        let sync_age = (now_ms - self.synced_ms.load(Ordering::Relaxed)).max(0) as f64 / 1e3;
         registry.register("sync_age_seconds", "Time since the metadata was last compared", ConstGauge::new(sync_age));
         for (name, help, value) in [
-            ("problems", "Differences and errors that need the operator", self.problems.load(Ordering::Relaxed)),
+            ("problems", "Differences and errors that need the operator", problems),
             ("partitions", "Partitions that this instance copies", lags.len() as i64),
             ("instances", "Instances that share the partitions", lock(&self.share).instances as i64),
         ] {
@@ -95,7 +108,7 @@ pub(super) fn run(session: Session<'_>, metrics: Option<SocketAddr>) -> std::res
     });
 
     let totals = session.totals.clone();
-    let status = Arc::new(Status { totals, share: Arc::default(), synced_ms: now_ms().into(), problems: 0.into() });
+    let status = Arc::new(Status { totals, synced_ms: now_ms().into(), ..Status::default() });
     let shown = status.clone();
     let server = metrics.map(|address| AdminServer::start_for_tool(address, Arc::new(move || shown.encode())));
     let server = server.transpose().map_err(Failure::new)?;
@@ -112,12 +125,15 @@ pub(super) fn run(session: Session<'_>, metrics: Option<SocketAddr>) -> std::res
 
 impl Service<'_> {
     fn run(&mut self, interrupt: &Interrupt) {
+        let remotes = [&self.session.source, &self.session.target];
+        let mut probes = remotes.map(|remote| remote.with_timeout(remote.timeout().min(PROBE_TIMEOUT)));
         let mut membership = None;
         let mut succeeded_at = Instant::now();
         let mut previous_pause = SYNC_INTERVAL;
         while !interrupt.is_set() {
             let started = Instant::now();
             let started_ms = now_ms();
+            self.probe(&mut probes, succeeded_at);
             let result = self.sync();
             match &result {
                 Ok(()) => {
@@ -137,6 +153,7 @@ impl Service<'_> {
                     options.connect.config(),
                     group,
                     self.status.share.clone(),
+                    self.status.can_copy.clone(),
                     interrupt.clone(),
                 ));
             }
@@ -159,11 +176,26 @@ impl Service<'_> {
         }
     }
 
+    /// Notices an outage sooner than the requests of a comparison, which may be slow and have a long timeout.
+    fn probe(&self, remotes: &mut [Remote], succeeded_at: Instant) {
+        for remote in remotes {
+            if let Err(Error::Transient(message)) = remote.describe() {
+                self.status.can_copy.store(false, Ordering::Relaxed);
+                warn_if_lasting(succeeded_at, &message);
+            }
+        }
+    }
+
     fn sync(&mut self) -> Result<()> {
         self.session.share = *lock(&self.status.share);
 
+        let planned = self.session.replan();
+        if !matches!(planned, Err(Error::Transient(_))) {
+            self.status.can_copy.store(planned.is_ok(), Ordering::Relaxed);
+        }
+
         // A topic that cannot be created must not hold up the groups.
-        let synced = self.session.replan()?;
+        let synced = planned?;
         if !self.session.share.has_metadata() || self.session.pairs.is_empty() {
             return synced;
         }
@@ -175,7 +207,14 @@ impl Service<'_> {
     fn follow_groups(&mut self) -> Result<()> {
         let session = &mut self.session;
         let all = session.read_groups(false)?;
-        let partitions: Vec<_> = session.pairs.iter().map(|pair| pair.target.clone()).collect();
+
+        // An offline partition shows in the lag, and must not hold up the others.
+        let mut partitions = Vec::new();
+        for topic in session.plan.in_state(State::Copying).filter_map(|topic| topic.target.as_ref()) {
+            let online = partitions_of(topic).into_iter().zip(&topic.partitions).filter(|(_, it)| it.leader.is_some());
+            partitions.extend(online.map(|(partition, _)| partition));
+        }
+
         let bounds = session.target.bounds(&partitions)?;
         let copies = partitions.into_iter().map(|it| (it.topic, it.index)).zip(bounds).collect();
         match groups::write(&mut session.target, &all, &copies, false)?.in_use {

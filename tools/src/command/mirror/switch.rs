@@ -44,11 +44,15 @@ pub(super) fn fail_over(planner: &Planner, target: &mut Remote) -> Result<()> {
 
         let mut changes = Vec::new();
         let mut switching = Vec::new();
-        for (name, topic) in topics.iter().filter(|(_, it)| it.is_active && it.state.phase != Phase::Saving) {
+        for topic in topics.values().filter(|it| it.is_active && it.state.phase != Phase::Saving) {
             if is_switching(topic.state.phase) {
                 switching.push((topic, None));
             } else {
-                changes.push(state_change(name, &successor(&topic.state, Phase::Fencing, Vec::new()), None));
+                changes.push(state_change(
+                    &topic.description,
+                    &successor(&topic.state, Phase::Fencing, Vec::new()),
+                    None,
+                ));
             }
         }
         if changes.is_empty() && switching.is_empty() {
@@ -80,12 +84,18 @@ pub(super) fn fail_over(planner: &Planner, target: &mut Remote) -> Result<()> {
     check_refusals(&refusals)
 }
 
-/// Returns the reason that `former` must not become a copy of `primary`, which was copied from it.
+/// Returns the reason that `former` must not become a copy of `primary`.
 fn fail_back_refusal(primary: &Described, former: &Described) -> Option<&'static str> {
-    if primary.is_active {
+    let was_copied = primary.source == former.identity;
+    if former.source == primary.identity && (!was_copied || former.state.epoch > primary.state.epoch) {
+        Some(
+            "was last made writable in the target: if the clients stayed with the source, delete it from the target; \
+             only if they moved, swap --from and --bootstrap",
+        )
+    } else if !was_copied {
+        Some("of the source was not copied from the target")
+    } else if primary.is_active {
         Some("has not been failed over or cut over to the source")
-    } else if former.source == primary.identity && former.state.epoch > primary.state.epoch {
-        Some("was last made writable in the target; swap --from and --bootstrap")
     } else if former.is_active {
         Some("is the copy of another topic")
     } else if !transition::is_writable(primary.state.phase) || primary.state.forks.is_empty() {
@@ -97,8 +107,14 @@ fn fail_back_refusal(primary: &Described, former: &Described) -> Option<&'static
     }
 }
 
+fn offsets_beyond_forks(target: &mut Remote, primary: &Described, former: &Described) -> Result<u64> {
+    let forks = primary.state.forks.iter().map(|fork| fork.end).chain(std::iter::repeat(0));
+    let logs = target.bounds(&partitions_of(&former.description))?;
+    Ok(logs.iter().zip(forks).map(|(log, fork)| (log.end - fork.max(log.start)).max(0) as u64).sum())
+}
+
 /// Turns the topics of a former primary, the target, into copies of those that have replaced them.
-pub(super) fn fail_back(planner: &Planner, source: &mut Remote, target: &mut Remote) -> Result<()> {
+pub(super) fn fail_back(planner: &Planner, source: &mut Remote, target: &mut Remote, is_dry_run: bool) -> Result<()> {
     // The source is far away and does not change, so it is read again only after an error.
     let mut known = None;
     let refusals = repeat(target, |target| {
@@ -113,7 +129,9 @@ pub(super) fn fail_back(planner: &Planner, source: &mut Remote, target: &mut Rem
         let mut following = 0;
         for (name, former) in &formers {
             let Some(primary) = primaries.get(name) else {
-                lines.push(format!("topic {name} is only in the target, and stays as it is"));
+                lines.push(format!(
+                    "topic {name} is only in the target, and stays; if the source has deleted it, do so too"
+                ));
                 continue;
             };
 
@@ -122,17 +140,19 @@ pub(super) fn fail_back(planner: &Planner, source: &mut Remote, target: &mut Rem
                 following += 1;
             } else if is_copy && matches!(former.state.phase, Phase::Saving | Phase::Truncating) {
                 switching.push((former, Some(primary)));
-            } else if primary.source != former.identity {
-                refusals.push(format!("topic {name} of the source was not copied from the target"));
+                lines.push(format!("topic {name} has begun to fail back"));
             } else if let Some(reason) = fail_back_refusal(primary, former) {
                 refusals.push(format!("topic {name} {reason}"));
+            } else if is_dry_run {
+                let offsets = count(offsets_beyond_forks(target, primary, former)?, "offset");
+                lines.push(format!("topic {name} of the target would become read-only, and lose its last {offsets}"));
             } else {
                 let state =
                     transition::begin_fail_back(&former.state, &primary.state, former.description.partitions.len());
-                changes.push(state_change(name, &state, Some(&primary.identity)));
+                changes.push(state_change(&former.description, &state, Some(&primary.identity)));
             }
         }
-        if changes.is_empty() && switching.is_empty() {
+        if is_dry_run || (changes.is_empty() && switching.is_empty()) {
             lines.push(format!("{} can follow the source", count(following, "topic")));
             print(lines)?;
             return Ok(Some(refusals));
@@ -185,7 +205,7 @@ fn advance(
             })
         };
         match logs.into_iter().collect::<Result<_>>().and_then(&mut step) {
-            Ok(state) => changes.extend(state.map(|state| state_change(&topic.description.name, &state, None))),
+            Ok(state) => changes.extend(state.map(|state| state_change(&topic.description, &state, None))),
             Err(error) => outcome = Err(error),
         }
     }

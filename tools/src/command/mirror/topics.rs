@@ -4,13 +4,15 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use corelog_base::config::LOST_OFFSETS_CONFIG;
 use corelog_client::admin::{self, ApiError, ConfigChange, ConfigEntry, NewTopic, Resource, TopicDescription};
 use corelog_client::log_copy::Partition;
 use corelog_client::migration::{self, MigrationState};
+use corelog_metadata::limits::PARTITIONS_PER_REQUEST_MAX;
 use corelog_wire::api::create_topics::CreateTopicsResponse;
 use corelog_wire::api::describe_configs::{TOPIC_RESOURCE, TOPIC_SOURCE};
 use corelog_wire::error_code::ErrorCode;
-use corelog_wire::mirror::{Fork, MirrorState, Phase, STATE_CONFIG};
+use corelog_wire::mirror::{self, Fork, MirrorState, Phase, STATE_CONFIG};
 use corelog_wire::record_batch::import::{ACTIVE_CONFIG, SOURCE_CONFIG};
 
 use super::end_offsets::EndOffsets;
@@ -138,16 +140,27 @@ fn is_compacted(entries: &[ConfigEntry]) -> bool {
 /// Returns whether all these topics of the target still follow their source.
 pub(super) fn are_following(target: &mut Remote, names: &[&str]) -> Result<bool> {
     let configs = target.configs(TOPIC_RESOURCE, names)?;
-    let mut states = configs.values().map(|entries| MigrationState::of(entries));
-    Ok(states.all(|state| state.is_active && state.mirror.phase == Phase::Following))
+    Ok(configs.values().all(|entries| is_following(entries)))
+}
+
+fn is_following(entries: &[ConfigEntry]) -> bool {
+    let state = MigrationState::of(entries);
+    state.is_active && state.mirror.phase == Phase::Following
 }
 
 /// Returns the change that gives a topic a state, and optionally a source. It fails if the topic has a later state.
-pub(super) fn state_change(topic: &str, state: &MirrorState, source: Option<&str>) -> (Resource, Vec<ConfigChange>) {
+pub(super) fn state_change(
+    topic: &TopicDescription,
+    state: &MirrorState,
+    source: Option<&str>,
+) -> (Resource, Vec<ConfigChange>) {
     let active = if is_writable(state.phase) { None } else { Some("true") };
-    let mut changes = vec![config_change(STATE_CONFIG, Some(&state.to_string())), config_change(ACTIVE_CONFIG, active)];
+    let mut changes = vec![config_change(ACTIVE_CONFIG, active)];
+    for (name, value) in state.to_configs(topic.partitions.len()) {
+        changes.push(config_change(&name, value.as_deref()));
+    }
     changes.extend(source.map(|source| config_change(SOURCE_CONFIG, Some(source))));
-    (topic_resource(topic), changes)
+    (topic_resource(&topic.name), changes)
 }
 
 /// Builds a request that only validates a topic with these configs.
@@ -237,6 +250,15 @@ impl Planner {
 
     /// Returns the evidence that the target has taken over from the source. Each cluster is its id and topic configs.
     fn find_takeover(&self, source: (&str, &ConfigsByTopic), target: (&str, &ConfigsByTopic)) -> Option<String> {
+        // The time at which the source has last taken over a topic that the target has since failed back.
+        let mut returned_ms = 0;
+        for (name, entries) in source.1 {
+            let state = MigrationState::of(entries);
+            if state.source_cluster() == target.0 && target.1.get(name).is_some_and(|it| is_following(it)) {
+                returned_ms = returned_ms.max(state.mirror.forked_ms);
+            }
+        }
+
         for (name, entries) in target.1 {
             let state = MigrationState::of(entries);
             let has_taken_over = match state.mirror.phase {
@@ -244,7 +266,9 @@ impl Planner {
                 // A migration goes on after the cutover of its first stage.
                 _ => self.is_standing && !state.is_active,
             };
-            if has_taken_over && state.source_cluster() == source.0 {
+            // A fail-back does not change the topics that the source has deleted.
+            let is_outdated = is_writable(state.mirror.phase) && state.mirror.forked_ms < returned_ms;
+            if has_taken_over && !is_outdated && state.source_cluster() == source.0 {
                 return Some(format!("topic {name} was failed over or cut over to the target"));
             }
         }
@@ -256,6 +280,32 @@ impl Planner {
             }
         }
         None
+    }
+
+    /// Reads the configs of the selected topics. A standing mirror reports those that are missing or denied, and goes on.
+    fn source_configs(
+        &self,
+        source: &mut Remote,
+        topics: &[TopicDescription],
+        problems: &mut BTreeSet<String>,
+    ) -> Result<ConfigsByTopic> {
+        let names: Vec<_> = topics.iter().map(|it| &*it.name).collect();
+        if !self.is_standing {
+            return source.configs(TOPIC_RESOURCE, &names);
+        }
+        if let Err(error) = self.check_selection(source, &names, names.is_empty(), "") {
+            problems.insert(error.to_string());
+        }
+
+        let mut configs = ConfigsByTopic::new();
+        for (name, result) in source.configs_of_each(TOPIC_RESOURCE, &names)? {
+            if let Err(Error::Fatal(message)) = result {
+                problems.insert(message);
+            } else {
+                configs.insert(name, result?);
+            }
+        }
+        Ok(configs)
     }
 
     /// Compares the clusters.
@@ -286,10 +336,10 @@ impl Planner {
         let targets = target.call(admin::describe_topics(None), admin::decode_describe_topics)?;
         let mut targets: BTreeMap<_, _> =
             targets.into_iter().filter(|it| self.is_selected(it)).map(|it| (it.name.clone(), it)).collect();
-        let source_configs = source.configs(TOPIC_RESOURCE, &sources.iter().map(|it| &*it.name).collect::<Vec<_>>())?;
+        let mut plan = Plan { source_cluster, has_offline_groups, ..Plan::default() };
+        let source_configs = self.source_configs(source, &sources, &mut plan.problems)?;
         let target_configs = target.configs(TOPIC_RESOURCE, &targets.keys().map(|it| &**it).collect::<Vec<_>>())?;
 
-        let mut plan = Plan { source_cluster, has_offline_groups, ..Plan::default() };
         if let Some(evidence) =
             self.find_takeover((&plan.source_cluster, &source_configs), (&target_cluster.id, &target_configs))
         {
@@ -304,8 +354,8 @@ impl Planner {
 
         let mut conflicts = Vec::new();
         for source in sources {
-            let entries = &source_configs[&source.name];
             let existing = targets.remove(&source.name);
+            let Some(entries) = source_configs.get(&source.name) else { continue };
             let current = target_configs.get(&source.name).map_or(&[][..], Vec::as_slice);
             let migration = MigrationState::of(current);
             let state = match &existing {
@@ -365,7 +415,7 @@ impl Planner {
             if migration.is_active && migration.source.starts_with(&plan.source_cluster) {
                 plan.omitted.insert(format!("the deletion of topic {name}, whose copy stays read-only"));
                 plan.problems
-                    .insert(format!("the source has deleted topic {name}; delete its copy, or keep it with --exclude"));
+                    .insert(format!("the source has deleted topic {name}, or hides it from this user; delete its copy, or keep it with --exclude"));
             }
         }
         Ok(plan)
@@ -399,8 +449,9 @@ impl Planner {
         for ConfigEntry { name, value, source, .. } in entries {
             let Some(value) = value else { continue };
             let is_inherited = INHERITED_KEYS.contains(&name.as_str()) && defaults.get(name) != Some(value);
-            let is_migration_state = migration::CONFIGS.contains(&name.as_str());
-            if is_migration_state || (*source != TOPIC_SOURCE && !is_inherited) {
+            let is_migration_state = migration::CONFIGS.contains(&name.as_str()) || mirror::is_continuation(name);
+            // The target may have the last copy of records that the source has given up.
+            if is_migration_state || name == LOST_OFFSETS_CONFIG || (*source != TOPIC_SOURCE && !is_inherited) {
                 continue;
             }
             if name.ends_with(".throttled.replicas") {
@@ -534,7 +585,7 @@ impl Plan {
             let is_new = topic.mirror.epoch == 0;
             let state =
                 if is_new { MirrorState::default() } else { successor(&topic.mirror, Phase::Following, Vec::new()) };
-            let (resource, own) = state_change(&topic.source.name, &state, Some(&self.identity(&topic.source)));
+            let (resource, own) = state_change(&topic.source, &state, Some(&self.identity(&topic.source)));
             changes.push((resource, [&topic.changes[..], &own].concat()));
         }
 
@@ -545,15 +596,9 @@ impl Plan {
     }
 
     fn create_partitions(&self, target: &mut Remote) -> Result<()> {
-        for Topic { source, .. } in self.topics.iter().filter(|topic| topic.lacks_partitions()) {
-            let call = admin::create_partitions(vec![(source.name.clone(), source.partitions.len() as i32)], false);
-            for outcome in target.call(call, admin::decode_create_partitions)? {
-                outcome.result.map_err(|rejection| match rejection.error {
-                    // The plan was made from outdated metadata.
-                    ErrorCode::INVALID_PARTITIONS => target.transient(rejection),
-                    _ => target.rejected(&source.name, &rejection),
-                })?;
-            }
+        for topic in self.topics.iter().filter(|topic| topic.lacks_partitions()) {
+            let existing = topic.target.as_ref().expect("only an existing topic lacks partitions");
+            add_partitions(target, existing, topic.source.partitions.len())?;
         }
         Ok(())
     }
@@ -561,12 +606,12 @@ impl Plan {
     fn create_topics(&self, target: &mut Remote, validate_only: bool) -> Result<()> {
         let new = self.in_state(State::Missing).map(|topic| NewTopic {
             name: topic.source.name.clone(),
-            partitions: Some(topic.source.partitions.len() as i32),
+            partitions: Some(topic.source.partitions.len().min(PARTITIONS_PER_REQUEST_MAX) as i32),
             replication_factor: Some(topic.replication_factor as i16),
             configs: topic.configs.clone().into_iter().chain(self.migration_configs(topic)).collect(),
         });
 
-        // One at a time, because a request may create only a limited number of partitions.
+        // One at a time, because a request may create only a limited number of partitions. Later plans add the rest.
         let mut outcome = Ok(());
         for topic in new {
             for created in target.call(admin::create_topics(vec![topic], validate_only), admin::decode_create_topics)? {
@@ -590,7 +635,7 @@ impl Plan {
             let state = forked(&topic.mirror, Phase::CutOver, ends.iter().copied().map(Fork::at).collect(), cutover_ms);
             let ends = EndOffsets::new(ends);
             let source = format!("{}@{ends}", self.identity(&topic.source));
-            changes.push(state_change(&topic.source.name, &state, Some(&source)));
+            changes.push(state_change(&topic.source, &state, Some(&source)));
             all_ends.push(ends);
         }
         assert!(remaining.is_empty(), "only the partitions of the plan are copied");
@@ -605,6 +650,20 @@ impl Plan {
         }
         Ok(count)
     }
+}
+
+/// Raises the partitions of a topic towards `count`, as far as one request may.
+pub(super) fn add_partitions(target: &mut Remote, topic: &TopicDescription, count: usize) -> Result<()> {
+    let count = count.min(topic.partitions.len() + PARTITIONS_PER_REQUEST_MAX);
+    let call = admin::create_partitions(vec![(topic.name.clone(), count as i32)], false);
+    for outcome in target.call(call, admin::decode_create_partitions)? {
+        outcome.result.map_err(|rejection| match rejection.error {
+            // The description is outdated.
+            ErrorCode::INVALID_PARTITIONS => target.transient(rejection),
+            _ => target.rejected(&topic.name, &rejection),
+        })?;
+    }
+    Ok(())
 }
 
 pub(super) fn alter_configs(target: &mut Remote, changes: Vec<(Resource, Vec<ConfigChange>)>) -> Result<()> {
@@ -622,6 +681,14 @@ fn alter_configs_or(
         for (Resource { name, .. }, result) in target.call(call, admin::decode_alter_configs)? {
             result.map_err(|rejection| match rejection.error {
                 ErrorCode::INVALID_UPDATE_VERSION => if_stale(format!("target: the state of topic {name} has changed")),
+                // Kafka and earlier versions do not know these keys.
+                ErrorCode::INVALID_CONFIG
+                    if migration::CONFIGS.iter().any(|key| rejection.to_string().contains(key)) =>
+                {
+                    target.fatal(format_args!(
+                        "all nodes must run Corelog 0.5 or later (see docs/mirroring.md): {rejection}"
+                    ))
+                }
                 _ => target.rejected(format_args!("configs of {name}"), &rejection),
             })?;
         }

@@ -6,11 +6,11 @@
 //!   two producer ids.
 //! - Both clusters use the offsets after a fork for the same abort markers, so a fail-back resumes behind those.
 
-use corelog_metadata::limits::STRING_BYTES_MAX;
+use corelog_metadata::limits::ENTRY_BYTES_MAX;
 use corelog_wire::mirror::{Fork, MirrorState, Phase};
 
-/// The longest stored state. The rest is for later epochs, phases and partitions.
-const STATE_BYTES_MAX: usize = STRING_BYTES_MAX - 1_024;
+/// The room for forks in the metadata entry of a truncation. The rest is for the names of the configs, and later partitions.
+const FORK_BYTES_MAX: usize = ENTRY_BYTES_MAX - (64 << 10);
 
 /// The next action for a topic that is failing over or back.
 #[derive(Debug, PartialEq, Eq)]
@@ -42,7 +42,7 @@ pub(super) fn successor(state: &MirrorState, phase: Phase, forks: Vec<Fork>) -> 
 /// Returns the state that records new forks. Those that do not fit are left out, which rules out only the fail-back.
 pub(super) fn forked(state: &MirrorState, phase: Phase, forks: Vec<Fork>, now_ms: i64) -> MirrorState {
     let mut next = MirrorState { forked_ms: now_ms, ..successor(state, phase, forks) };
-    if next.to_string().len() > STATE_BYTES_MAX {
+    if next.to_string().len() + next.forks.len() * size_of::<i64>() > FORK_BYTES_MAX {
         next.forks.clear();
     }
     next
@@ -98,6 +98,8 @@ pub(super) fn next_step(state: &MirrorState, logs: &[Fork], now_ms: i64) -> Opti
 /// A partition of a former primary.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct FormerLog {
+    /// Its log start offset.
+    pub(super) start: i64,
     /// Its current end.
     pub(super) log: Fork,
     /// Whether its last batch before the fork differs from the new primary's.
@@ -115,6 +117,10 @@ pub(super) struct FormerLog {
 pub(super) fn truncation_point(fork: Fork, former: FormerLog) -> Result<Fork, &'static str> {
     if former.is_rewritten || (former.log.end < fork.end && former.log.open > 0) {
         return Err("it has lost records that were copied");
+    }
+    // Replicas that still have the fork would otherwise differ from those that cannot return to it.
+    if former.start > fork.end {
+        return Err("it has deleted the records up to the fork");
     }
     if former.may_miss_tombstones {
         return Err("the fork is older than delete.retention.ms");

@@ -112,7 +112,7 @@ fn a_migration_is_shown_until_and_after_its_cutover() {
     run(&target.bootstrap(), &format!("migrate --from {} --cutover --idle 10ms --topic a", source.bootstrap()));
     let page = get(&target, "/migration");
     assert_eq!(page.column("migration", 0), ["b", "a"]);
-    assert_eq!(page.column("migration", 1), ["Copying", "Cut over"]);
+    assert_eq!(page.column("migration", 1), ["Read-only copy", "Cut over"]);
     assert_eq!(page.column("migration", 4), ["2", "2"]);
     assert_eq!(page.column("migration", 6), ["1970-01-01 00:01:00.000"; 2]);
     for cluster in page.column("migration", 2) {

@@ -134,6 +134,7 @@ impl Site {
                     saved.extend(self.read().0.split_off(&(fork.stable as usize)).into_values());
                     let uncompacted_from = Some(self.uncompacted_from as i64);
                     let former = FormerLog {
+                        start: 0,
                         log: self.end(),
                         is_rewritten: false,
                         uncompacted_from,
@@ -229,8 +230,26 @@ fn forks_are_corrected_if_the_markers_would_end_elsewhere() {
 }
 
 #[test]
-fn wide_topic_fails_over_without_forks() {
-    let logs = vec![Fork::at(1 << 40); 10_000];
+fn truncation_of_a_wide_topic_fits_into_a_metadata_entry() {
+    use corelog_metadata::{MetadataRecord, encoding};
+
+    let topic_id = corelog_wire::ids::TopicId::ZERO;
+    let busy = Fork { end: 1 << 40, open: 10, stable: 1 << 40 };
+    for (fork, partitions) in [(busy, 25_000), (Fork::at(0), 98_000)] {
+        let state = forked(&MirrorState::default(), Phase::Truncating, vec![fork; partitions], 1 << 41);
+        assert_eq!(state.forks.len(), partitions);
+
+        let mut records = vec![MetadataRecord::TruncateLogs { topic_id, ends: vec![fork.end; partitions] }];
+        for (key, value) in state.to_configs(partitions) {
+            records.push(MetadataRecord::TopicConfig { topic_id, key, value });
+        }
+        encoding::encode(&records).unwrap();
+    }
+}
+
+#[test]
+fn widest_topic_fails_over_without_forks() {
+    let logs = vec![Fork::at(1 << 40); 100_000];
     let state = forked(&MirrorState::default(), Phase::Aborting, logs.clone(), 0);
     assert_eq!(next_step(&state, &logs, 0), Some(Step::Finish(MirrorState::parse("2:failed-over:0").unwrap())));
 }
@@ -238,9 +257,15 @@ fn wide_topic_fails_over_without_forks() {
 #[test]
 fn doubtful_logs_are_copied_again() {
     let fork = Fork::at(5);
-    let intact =
-        FormerLog { log: Fork::at(9), is_rewritten: false, uncompacted_from: Some(5), may_miss_tombstones: false };
+    let intact = FormerLog {
+        start: 5,
+        log: Fork::at(9),
+        is_rewritten: false,
+        uncompacted_from: Some(5),
+        may_miss_tombstones: false,
+    };
     assert_eq!(truncation_point(fork, intact), Ok(fork));
+    assert!(truncation_point(fork, FormerLog { start: 6, ..intact }).is_err());
     assert!(truncation_point(fork, FormerLog { is_rewritten: true, ..intact }).is_err());
     assert!(truncation_point(fork, FormerLog { uncompacted_from: None, ..intact }).is_err());
     assert!(truncation_point(fork, FormerLog { may_miss_tombstones: true, ..intact }).is_err());

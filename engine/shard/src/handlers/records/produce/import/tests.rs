@@ -127,7 +127,11 @@ fn abort(host: &mut TestBroker, producer_id: i64) -> ErrorCode {
 
 /// Gives the topic a mirror state, and makes it read-only.
 fn set_state(host: &mut TestBroker, state: &str) -> ErrorCode {
-    let configs = [(STATE_CONFIG, state), (ACTIVE_CONFIG, "true")].map(|(name, value)| AlterableConfig {
+    set_config(host, STATE_CONFIG, state)
+}
+
+fn set_config(host: &mut TestBroker, name: &str, value: &str) -> ErrorCode {
+    let configs = [(name, value), (ACTIVE_CONFIG, "true")].map(|(name, value)| AlterableConfig {
         name,
         config_operation: SET_OPERATION,
         value: Some(value),
@@ -164,6 +168,7 @@ fn mirror_epoch_fences_imports_and_states() {
     ] {
         assert_eq!(set_state(&mut host, state), expected, "{state}");
     }
+    assert_eq!(set_config(&mut host, "corelog.mirror.state.1", "2:following:0:7"), ErrorCode::INVALID_UPDATE_VERSION);
     assert_eq!(import_in(&mut host, 2, 0, plain(0)), (NONE, 2));
 }
 
