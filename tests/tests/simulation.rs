@@ -187,6 +187,15 @@ fn every_record_with_an_intact_copy_is_delivered() {
     }
 }
 
+/// An intact and a corrupt replica return with committed records that a fail-back has voided.
+#[test]
+#[ignore = "full tier"]
+fn replica_that_missed_a_fail_back_rejoins() {
+    for seed in [15, 19] {
+        check_seeds(&["--scenario", "fail-back"], seed, 1);
+    }
+}
+
 /// The scenario has eight cases.
 #[test]
 fn overlapping_faults_lose_nothing() {

@@ -123,6 +123,8 @@ pub enum ClientPlan {
     ScheduleAdmin,
     /// Imports a topic and checks the copy. It must not crash.
     Importer,
+    /// An importer whose topic fails back again and again.
+    FailBackImporter,
     /// Overwrites, adds and deletes keys of a compacted topic.
     KeyDeleter,
 }

@@ -6,6 +6,7 @@
 //! - A corrupt replica is emptied only if an intact one has been running.
 //! - Every member of the ISR, and every intact one of the ELR, durably holds all committed records, and none that
 //!   DeleteRecords has deleted.
+//! - A fail-back voids the committed records from its fork on, and no others.
 //!
 //! A partition may lose committed records in three cases: all running members of its ISR and ELR have lost data, its topic
 //! allows an unclean election, or a forced quorum has lost metadata.
@@ -21,6 +22,7 @@ use corelog_metadata::{MetadataImage, PartitionAssignment, TopicImage};
 use corelog_shard::shard::Shard;
 use corelog_storage::log::partition_log::PartitionLog;
 use corelog_wire::ids::TopicId;
+use corelog_wire::mirror::{MirrorState, Phase};
 
 use super::history::{History, ShutdownKind};
 use super::trace::{self, Level};
@@ -43,6 +45,8 @@ struct Replica {
 struct Partition {
     /// The leader epoch of each committed offset, if known. The length is the highest high watermark.
     committed: Vec<Option<LeaderEpoch>>,
+    /// The first leader epoch and the fork of each fail-back.
+    forks: Vec<(LeaderEpoch, Offset)>,
     /// The leader of each epoch, and the process of it that has appended.
     leaders: BTreeMap<LeaderEpoch, (BrokerId, Option<u32>)>,
     /// The CRC of each batch, by leader epoch and base offset.
@@ -85,6 +89,16 @@ pub(super) struct ReplicaChecker {
 /// Returns the members of the ISR and ELR.
 fn candidates(assignment: &PartitionAssignment) -> impl Iterator<Item = BrokerId> {
     assignment.isr.iter().chain(assignment.elr.iter()).copied()
+}
+
+/// Returns the offsets at which a fail-back has truncated the partitions of `topic` since the `previous` image.
+fn new_forks(previous: &MetadataImage, topic: &TopicImage) -> Vec<Offset> {
+    let state_of = |topic: &TopicImage| MirrorState::from_configs(|name| topic.configs().get(name).map(String::as_str));
+    let state = state_of(topic);
+    if state.phase != Phase::Truncating || previous.topic_by_id(topic.id()).is_some_and(|it| state_of(it) == state) {
+        return Vec::new();
+    }
+    state.forks.iter().map(|fork| Offset(fork.end)).collect()
 }
 
 /// Returns whether recovery has left a gap in a log. It continues in a new segment after lost batches.
@@ -183,10 +197,14 @@ impl ReplicaChecker {
         let deleted = previous.topics().filter(|topic| image.topic_by_id(topic.id()).is_none());
         deleted.for_each(|topic| history.clear_lossy(topic.name()));
         for topic in image.topics() {
+            let forks = new_forks(&previous, topic);
             for assignment in topic.partitions() {
                 let key = (topic.id(), assignment.index.0);
                 let before = previous.partition(topic.id(), assignment.index);
-                if let Some(id) = before.and_then(|before| self.emptied_without_copy(key, before, assignment, history))
+                if let Some(&fork) = forks.get(assignment.index.0 as usize) {
+                    self.partitions.get_mut(&key).expect("added above").fail_back(assignment.leader_epoch, fork);
+                } else if let Some(id) =
+                    before.and_then(|before| self.emptied_without_copy(key, before, assignment, history))
                 {
                     let state = describe(topic.name(), assignment);
                     history.fail(format!("{state}: node {id} is emptied, although no intact replica has been running"));
@@ -283,6 +301,9 @@ impl ReplicaChecker {
         partition.level = log.config().durability;
         let before = before.filter(|before| before.assigned_at == assigned_at);
         partition.check_appended(node, incarnation, log, before.map_or(Offset::MIN, |before| before.log_end))?;
+        if partition.has_void_offsets(log) {
+            return Ok(());
+        }
         partition.log_start = partition.log_start.max(log_start);
         let Some(assignment) = history.metadata.partition(log.topic_id(), PartitionIndex(log.index())) else {
             return Ok(());
@@ -388,6 +409,17 @@ impl ReplicaChecker {
 }
 
 impl Partition {
+    fn fail_back(&mut self, epoch: LeaderEpoch, fork: Offset) {
+        self.forks.push((epoch, fork));
+        self.committed.truncate(fork.0 as usize);
+        self.log_start = self.log_start.min(fork);
+    }
+
+    /// Returns whether `log` has yet to apply a fail-back. If it never does, the replicas differ at the end.
+    fn has_void_offsets(&self, log: &PartitionLog) -> bool {
+        self.forks.iter().any(|(epoch, fork)| log.epochs().latest() < Some(*epoch) && log.log_end() > *fork)
+    }
+
     fn set_lossy(&mut self, now_us: u64, topic: &TopicImage, index: PartitionIndex, history: &mut History) {
         if !self.is_lossless && !std::mem::replace(&mut self.is_lossy, true) {
             trace::record(now_us, || format!("checker: {}-{index} may lose committed records", topic.name()));

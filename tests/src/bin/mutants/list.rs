@@ -64,6 +64,7 @@ const LISTS: &[(&[Mutant], &[&str])] = &[
     (replication::COMPACTED_MOVE_MUTANTS, &["--cluster", "--scenario", "compacted-moves"]),
     (replication::FORCED_QUORUM_MUTANTS, &["--cluster", "--scenario", "forced-quorum"]),
     (replication::REPEATED_FAILOVER_MUTANTS, &["--cluster", "--scenario", "repeated-failover"]),
+    (replication::FAIL_BACK_MUTANTS, &["--cluster", "--scenario", "fail-back"]),
     (healing::SHARD_MUTANTS, &["--scenario", "backlog", "--nodes", "one"]),
     (healing::DRAIN_MUTANTS, &["--cluster", "--scenario", "planned-moves"]),
     (healing::SICK_NODE_MUTANTS, &["--cluster", "--scenario", "sick-node"]),

@@ -8,7 +8,7 @@ use super::super::history::ShutdownKind::{self, Killed, PowerCut, Stopped};
 use super::super::random::Random;
 use super::super::workload::{LOG_DIRS, Operation, TopicSpec};
 use super::cluster::{ALL, Roles, member, producer, topic};
-use super::{ClientPlan, Direction, Fault, Plan, Target, Trigger};
+use super::{ClientPlan, Direction, DiskChange, Fault, Plan, Target, Trigger};
 
 /// A fixed sequence of faults, or a dense workload with random faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -63,6 +63,8 @@ pub enum Scenario {
     Conditional,
     /// The imports of a migration, with random faults
     Import,
+    /// Imports between the truncations of fail-backs, with random faults and a corrupt journal
+    FailBack,
     /// Producers beside a catch-up reader, compaction and scrubbing, on one node with a rate-limited disk
     LimitedDisk,
     /// Producers offer 32 shards more than their disk takes, and must get 90% of its throughput
@@ -122,6 +124,7 @@ impl Scenario {
             | Self::KeyOrder
             | Self::Conditional
             | Self::Import
+            | Self::FailBack
             | Self::Backlog
             | Self::Tiering
             | Self::Schedules => &[Nodes::Several, Nodes::One],
@@ -156,6 +159,7 @@ impl Scenario {
             | Self::KeyOrder
             | Self::Conditional
             | Self::Import
+            | Self::FailBack
             | Self::LimitedDisk
             | Self::SaturatedDisk
             | Self::Backlog
@@ -233,14 +237,37 @@ impl Plan {
         clients
     }
 
+    /// Returns the plan of [`Scenario::FailBack`].
+    fn fail_back(seed: u64, is_cluster: bool) -> Self {
+        let mut plan = Self::dense(seed, is_cluster, Target::Leader, |plan, random| {
+            let mut clients = plan.configure_import(random);
+            clients[0] = ClientPlan::FailBackImporter;
+            clients
+        });
+
+        // The node is down for long enough to miss a fail-back.
+        if is_cluster && seed % 2 == 1 {
+            let mut random = Random::for_stream(seed, 0);
+            let at = ms(random.within(&(500..3_000)) as u64);
+            let fault = Fault::ChangeDisk(DiskChange::FlipBits, ms(random.within(&(500..3_000)) as u64));
+            plan.faults.push((plan.unused_number(), at, Target::Node(0), fault));
+        }
+        plan
+    }
+
+    /// Returns a number that no client or fault has.
+    fn unused_number(&self) -> usize {
+        let numbers =
+            self.clients.iter().map(|(number, _)| *number).chain(self.faults.iter().map(|(number, ..)| *number));
+        numbers.max().map_or(0, |last| last + 1)
+    }
+
     /// Gives three log directories and a workload of moves to a random plan, or to one with a backlog.
     fn log_dirs(seed: u64) -> Self {
         let mut plan =
             if seed % 2 == 1 { Self::generate(seed) } else { Self::scenario(Scenario::Backlog, Nodes::One, seed) };
         plan.nodes[0].config.set("log.dirs", &LOG_DIRS.join(",")).expect("the list is valid");
-        let numbers =
-            plan.clients.iter().map(|(number, _)| *number).chain(plan.faults.iter().map(|(number, ..)| *number));
-        plan.clients.push((numbers.max().map_or(0, |last| last + 1), ClientPlan::Mover));
+        plan.clients.push((plan.unused_number(), ClientPlan::Mover));
         plan
     }
 
@@ -277,6 +304,7 @@ impl Plan {
                 Scenario::Copies => Self::dense_tiering(seed, false),
                 Scenario::Tiering => Self::dense_tiering(seed, is_cluster),
                 Scenario::Import => Self::dense(seed, is_cluster, Target::Leader, Self::configure_import),
+                Scenario::FailBack => Self::fail_back(seed, is_cluster),
                 Scenario::Backlog => Self::dense(seed, is_cluster, Target::Leader, Self::configure_backlog),
                 _ => Self::dense_transactions(seed, is_cluster),
             };

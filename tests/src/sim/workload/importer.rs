@@ -5,14 +5,24 @@
 //! - An acknowledged end offset never decreases, and only imports advance it.
 //! - A `read_committed` fetch returns the source's batches in order and without omissions, aborted as in the source.
 //! - Once faults stop, the copy has the source's log start and end offsets and no open transaction.
+//!
+//! In a fail-back, another source takes over, which has the same batches up to a random fork, and then aborts the open transactions.
+//!
+//! - After the truncation, every leader's log ends at the fork, and the checks above hold for the new source.
+//! - No replica is listed as ahead of its leader, unless committed records may be lost.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use corelog_client::admin::{self, NewTopic};
+use corelog_client::admin::{self, ConfigChange, NewTopic, Resource};
 use corelog_client::call::{Call, CallId, Target};
 use corelog_client::connection::Response;
-use corelog_client::log_copy::{self, Chunk, FetchOptions, Partition, encode_import};
+use corelog_client::log_copy::{self, Chunk, FetchOptions, Partition};
+use corelog_metadata::ids::PartitionIndex;
+use corelog_wire::api::describe_configs::TOPIC_RESOURCE;
+use corelog_wire::api::incremental_alter_configs::SET_OPERATION;
 use corelog_wire::error_code::ErrorCode;
+use corelog_wire::mirror::{Fork, MirrorState, Phase, STATE_CONFIG};
 use corelog_wire::record_batch::import::{ACTIVE_CONFIG, ImportHeader, empty_batch, prepare};
 use corelog_wire::record_batch::{
     BatchBuilder, ControlType, NewRecord, RecordBatch, end_transaction_marker, set_base_offset,
@@ -31,11 +41,12 @@ const PRODUCERS: usize = 3;
 const BATCHES_PER_GENERATION: usize = 30;
 const BATCHES_PER_IMPORT_MAX: usize = 8;
 const INTERVAL_US_MAX: usize = 60_000;
+/// The percentage of steps that begin a fail-back.
+const FAIL_BACK_PERCENT: u32 = 5;
 
-/// Returns the batches of a source log, each with whether it is aborted.
-fn generate(random: &mut Random, timestamp: i64) -> Vec<(Vec<u8>, bool)> {
+/// Returns the batches of a source log from `offset` on, each with whether it is aborted. Each mirror epoch has its own producers.
+fn generate(random: &mut Random, timestamp: i64, mut offset: i64, mirror_epoch: u32) -> Vec<(Vec<u8>, bool)> {
     let mut log = Vec::<(Vec<u8>, bool)>::new();
-    let mut offset = random.below(2) as i64 * 500;
     let mut open: [Vec<usize>; PRODUCERS] = Default::default();
     let mut sequences = [0; PRODUCERS];
     for step in 0..SOURCE_BATCHES {
@@ -44,7 +55,8 @@ fn generate(random: &mut Random, timestamp: i64) -> Vec<(Vec<u8>, bool)> {
         let last = last.or((step + PRODUCERS).checked_sub(SOURCE_BATCHES));
         let producer = last.unwrap_or_else(|| random.below(PRODUCERS));
         let kind = random.below(10);
-        let producer_id = (step / BATCHES_PER_GENERATION * PRODUCERS + producer) as i64;
+        let producer_id =
+            (mirror_epoch as usize * SOURCE_BATCHES + step / BATCHES_PER_GENERATION * PRODUCERS + producer) as i64;
         let mut bytes = if last.is_some() || kind < 2 {
             let is_abort = random.chance(40);
             open[producer].drain(..).for_each(|at| log[at].1 = is_abort);
@@ -83,12 +95,20 @@ enum Operation {
     Read(i64),
     /// Must be rejected.
     Produce,
+    /// Any operation of an earlier mirror epoch.
+    Outdated,
 }
 
 /// The source and the progress of one partition.
+#[derive(Default)]
 struct Log {
     source: Vec<(Vec<u8>, bool)>,
     source_start: i64,
+    /// The end of the offsets that the source has deleted before they were copied.
+    skipped_end: i64,
+    mirror_epoch: u32,
+    /// The leaders of earlier epochs may not know of the last fail-back.
+    first_leader_epoch: i32,
     /// The offsets in the last response to an import. `None` after a simulated restart of the tool.
     copied: Option<std::ops::Range<i64>>,
     acknowledged_end: i64,
@@ -102,7 +122,11 @@ struct Log {
 /// Imports a topic and checks it. It must not be restarted, since it holds the source.
 pub struct Importer {
     sender: u32,
-    creation: Option<CallId>,
+    /// The request that creates the topic, or stores `state`.
+    change: Option<CallId>,
+    fails_back: bool,
+    state: MirrorState,
+    is_stored: bool,
     /// Empty until the topic exists.
     logs: Vec<Log>,
     next_at: Option<Duration>,
@@ -111,8 +135,17 @@ pub struct Importer {
 
 impl Importer {
     /// Creates the workload.
-    pub fn new(sender: u32) -> Self {
-        Self { sender, creation: None, logs: Vec::new(), next_at: Some(Duration::ZERO), is_finishing: false }
+    pub fn new(sender: u32, fails_back: bool) -> Self {
+        Self {
+            sender,
+            change: None,
+            fails_back,
+            state: MirrorState::default(),
+            is_stored: true,
+            logs: Vec::new(),
+            next_at: Some(Duration::ZERO),
+            is_finishing: false,
+        }
     }
 
     pub(super) fn next_at(&self) -> Option<Duration> {
@@ -124,6 +157,9 @@ impl Importer {
     }
 
     pub(super) fn pending_work(&self) -> Option<String> {
+        if !self.is_stored || self.state.phase != Phase::Following {
+            return Some(format!("{TOPIC} is failing back: {}", self.state));
+        }
         let unfinished = self.logs.iter().enumerate().find(|(_, log)| log.audited_end < log.source_end());
         let unfinished = unfinished
             .map(|(index, it)| format!("{TOPIC}-{index} is copied as {:?}, read to {}", it.copied, it.audited_end));
@@ -139,6 +175,12 @@ impl Importer {
         if self.logs.is_empty() {
             return self.create_topic(cx, is_due);
         }
+        if self.fails_back {
+            self.advance_fail_back(cx, is_due);
+        }
+
+        // A fail-back only probes the logs.
+        let is_following = self.state.phase == Phase::Following;
         for (index, log) in (0..).zip(&mut self.logs) {
             if let Some(result) = log.call.as_ref().and_then(|(id, ..)| cx.client.take_response(*id)) {
                 let (_, partition, operation) = log.call.take().expect("checked above");
@@ -149,35 +191,98 @@ impl Importer {
                 {
                     cx.history.fail(format!("{partition}: {operation:?}: {message}"));
                 }
-                if is_lossy && self.is_finishing {
+                if is_lossy && self.is_finishing && is_following {
                     log.audited_end = log.source_end();
                 }
             }
             let metadata = cx.client.metadata();
             if is_due
                 && log.call.is_none()
-                && log.audited_end < log.source_end()
+                && self.is_stored
+                && (log.copied.is_none() || (is_following && log.audited_end < log.source_end()))
                 && let Some((topic_id, (_, epoch))) = metadata.topic_id(TOPIC).zip(metadata.leader(TOPIC, index))
             {
+                if epoch < log.first_leader_epoch {
+                    cx.client.refresh_metadata();
+                    continue;
+                }
+
                 let partition = Partition { topic: TOPIC.into(), topic_id, index };
-                let (call, operation) = log.next_request(&partition, epoch, self.is_finishing, self.sender, cx);
+                let only_copies = self.is_finishing || !is_following;
+                let (call, operation) = log.next_request(&partition, epoch, only_copies, self.sender, cx);
                 let call = call.to(Target::Leader(TOPIC.into(), index));
                 log.call = Some((cx.client.call(cx.now, call), partition, operation));
             }
         }
     }
 
+    /// Enters the next phase once all leaders have responded in the current one.
+    fn advance_fail_back(&mut self, cx: &mut WorkloadContext<'_>, is_due: bool) {
+        for (index, log) in (0..).zip(&mut self.logs) {
+            let topic = cx.history.metadata.topic_by_name(TOPIC);
+            let Some(assignment) = topic.and_then(|it| it.partition(PartitionIndex(index))) else { continue };
+            if self.state.phase == Phase::Truncating {
+                log.first_leader_epoch = assignment.leader_epoch.0;
+            }
+            if let Some(&id) = assignment.recovery.ahead.first()
+                && !cx.history.is_lossy(TOPIC, index)
+            {
+                cx.history.fail(format!("{TOPIC}-{index}: node {id} waits for the operator, although nothing is lost"));
+            }
+        }
+
+        if !self.is_stored {
+            return self.store_state(cx, is_due);
+        }
+        if !is_due || self.logs.iter().any(|log| log.copied.is_none()) {
+            return;
+        }
+
+        let (phase, forks) = match self.state.phase {
+            Phase::Saving => (Phase::Truncating, self.logs.iter_mut().map(|log| log.replace_source(cx)).collect()),
+            Phase::Truncating => (Phase::Following, Vec::new()),
+            _ if !self.is_finishing && cx.random.chance(FAIL_BACK_PERCENT) => (Phase::Saving, Vec::new()),
+            _ => return,
+        };
+        self.state = MirrorState { epoch: self.state.epoch + 1, phase, forked_ms: 0, forks };
+        self.is_stored = false;
+        trace::record(cx.now.as_micros() as u64, || format!("{TOPIC} enters the state {}", self.state));
+
+        for log in &mut self.logs {
+            log.mirror_epoch = self.state.epoch;
+            log.copied = None;
+            if let Some((.., operation)) = &mut log.call {
+                *operation = Operation::Outdated;
+            }
+        }
+    }
+
+    /// Repeats the change until it succeeds. An attempt that has timed out may still arrive at any time.
+    fn store_state(&mut self, cx: &mut WorkloadContext<'_>, is_due: bool) {
+        if let Some(result) = self.change.and_then(|id| cx.client.take_response(id)) {
+            self.change = None;
+            let results = result.ok().and_then(|response| admin::decode_alter_configs(&response).ok());
+            self.is_stored = results.is_some_and(|results| results[0].1.is_ok());
+        } else if is_due && self.change.is_none() {
+            let resource = Resource { kind: TOPIC_RESOURCE, name: TOPIC.to_owned() };
+            let value = Some(self.state.to_string());
+            let change = ConfigChange { name: STATE_CONFIG.to_owned(), operation: SET_OPERATION, value };
+            self.change = Some(cx.client.call(cx.now, admin::alter_configs(vec![(resource, vec![change])], false)));
+        }
+    }
+
     fn create_topic(&mut self, cx: &mut WorkloadContext<'_>, is_due: bool) {
         cx.client.track_topic(TOPIC);
-        self.creation.take_if(|id| cx.client.take_response(*id).is_some());
-        if cx.client.metadata().topic_id(TOPIC).is_some() {
+        self.change.take_if(|id| cx.client.take_response(*id).is_some());
+        if cx.client.metadata().topic_id(TOPIC).is_some() && self.change.is_none() {
             let log = |_| {
-                let source = generate(cx.random, cx.wall_ms);
+                let offset = cx.random.below(2) as i64 * 500;
+                let source = generate(cx.random, cx.wall_ms, offset, 0);
                 let source_start = view(&source[0].0).base_offset();
-                Log { source, source_start, copied: None, acknowledged_end: 0, sent_end: 0, audited_end: 0, call: None }
+                Log { source, source_start, ..Log::default() }
             };
             self.logs = (0..PARTITIONS).map(log).collect();
-        } else if is_due && self.creation.is_none() {
+        } else if is_due && self.change.is_none() {
             // Retention would delete everything if it were not suspended.
             let configs = [(ACTIVE_CONFIG, "true"), ("segment.bytes", "8192"), ("retention.ms", "1")];
             let topic = NewTopic {
@@ -186,14 +291,49 @@ impl Importer {
                 replication_factor: cx.history.is_cluster.then_some(3),
                 configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
             };
-            self.creation = Some(cx.client.call(cx.now, admin::create_topics(vec![topic], false)));
+            self.change = Some(cx.client.call(cx.now, admin::create_topics(vec![topic], false)));
         }
     }
 }
 
 impl Log {
+    /// Continues the source differently from a random fork on, and returns the fork.
+    fn replace_source(&mut self, cx: &mut WorkloadContext<'_>) -> Fork {
+        let copied = self.copied.clone().expect("the log was probed");
+        let ends = self.source.iter().map(|(batch, _)| view(batch).next_offset());
+        let common = copied.start.max(self.skipped_end + 1)..=copied.end;
+        let ends: Vec<_> = ends.filter(|end| common.contains(end)).collect();
+        let fork = if ends.is_empty() || cx.random.chance(15) { 0 } else { *cx.random.one_of(&ends) };
+        self.source.truncate(self.source.len() - self.from(fork).len());
+
+        let mut open = BTreeMap::<_, Vec<_>>::new();
+        for (at, batch) in self.source.iter().map(|(bytes, _)| view(bytes)).enumerate() {
+            if batch.attributes().is_control() {
+                open.remove(&batch.producer_id());
+            } else if batch.attributes().is_transactional() {
+                open.entry(batch.producer_id()).or_default().push(at);
+            }
+        }
+
+        let markers_end = fork + open.len() as i64;
+        for (offset, (producer_id, batches)) in (fork..).zip(open) {
+            batches.into_iter().for_each(|at| self.source[at].1 = true);
+            let mut marker = end_transaction_marker(ControlType::Abort, producer_id, 0, 9, cx.wall_ms);
+            set_base_offset(&mut marker, offset);
+            self.source.push((marker, false));
+        }
+        self.source.extend(generate(cx.random, cx.wall_ms, markers_end, self.mirror_epoch));
+
+        self.source_start = self.source_start.min(fork);
+        self.skipped_end = self.skipped_end.min(fork);
+        self.acknowledged_end = fork;
+        self.sent_end = fork;
+        self.audited_end = 0;
+        Fork::at(fork)
+    }
+
     fn source_end(&self) -> i64 {
-        view(&self.source[SOURCE_BATCHES - 1].0).next_offset()
+        view(&self.source[self.source.len() - 1].0).next_offset()
     }
 
     /// Returns the batches from the one that a fetch at `offset` starts with.
@@ -209,7 +349,7 @@ impl Log {
         &mut self,
         partition: &Partition,
         leader_epoch: i32,
-        is_finishing: bool,
+        only_copies: bool,
         sender: u32,
         cx: &mut WorkloadContext<'_>,
     ) -> (Call, Operation) {
@@ -220,8 +360,8 @@ impl Log {
         let readable = self.acknowledged_end - self.source_start;
         let mut is_empty = false;
         match cx.random.below(100) {
-            _ if is_finishing && self.is_complete() => return read(self.audited_end.max(self.source_start)),
-            _ if is_finishing => {}
+            _ if only_copies && self.is_complete() => return read(self.audited_end.max(self.source_start)),
+            _ if only_copies => {}
             0..40 if readable > 0 => return read(self.source_start + cx.random.below(readable as usize) as i64),
             40..45 => {
                 return (
@@ -238,21 +378,24 @@ impl Log {
                 {
                     is_empty = cx.random.chance(50);
                     self.source_start = if is_empty { view(batch).base_offset() } else { view(batch).last_offset() };
+                    self.skipped_end = self.source_start;
                 }
             }
             _ => {}
         }
         let records = match &self.copied {
-            None => encode_import(ImportHeader::probe(0), &[], leader_epoch),
+            None => ImportHeader::probe(self.mirror_epoch).to_bytes(),
             Some(copied) => {
                 let count = if is_empty { 0 } else { 1 + cx.random.below(BATCHES_PER_IMPORT_MAX) };
                 let remaining = self.from(copied.end.max(self.source_start));
                 let batches: Vec<_> = remaining.iter().take(count).map(|(batch, _)| view(batch)).collect();
-                let records = encode_import(
-                    ImportHeader { epoch: 0, from: copied.end, log_start: self.source_start },
-                    &batches,
-                    leader_epoch,
-                );
+                let header = ImportHeader { epoch: self.mirror_epoch, from: copied.end, log_start: self.source_start };
+                let mut records = header.to_bytes();
+                for batch in &batches {
+                    // The markers after a fork need the producer ids of the batches before it.
+                    records.extend(prepare(batch, leader_epoch, 0));
+                    records.extend(batch.payload());
+                }
                 self.sent_end = self.sent_end.max(batches.last().map_or(self.source_start, RecordBatch::next_offset));
                 records
             }
@@ -270,6 +413,7 @@ impl Log {
         let requested = std::slice::from_ref(partition);
         let now_us = cx.now.as_micros() as u64;
         let error = match operation {
+            Operation::Outdated => return Ok(()),
             Operation::Produce => match parse_produce_response(response).map_err(|error| error.to_string())?.0 {
                 ErrorCode::POLICY_VIOLATION => return Ok(()),
                 error => error,
@@ -287,6 +431,10 @@ impl Log {
                         } else {
                             Err(format!("the copy is {copied:?}, but must end in {allowed:?}"))
                         };
+                    }
+                    // The leader has yet to learn of the mirror epoch.
+                    Err(rejection) if rejection.error == ErrorCode::POLICY_VIOLATION && self.mirror_epoch > 0 => {
+                        ErrorCode::NOT_LEADER_OR_FOLLOWER
                     }
                     Err(rejection) => rejection.error,
                 }

@@ -495,7 +495,9 @@ impl World {
         let disk = self.nodes[node].disk.as_ref().expect("a process has a disk");
         let bytes = disk.free_bytes();
         let total_bytes = disk.total_bytes();
-        if disk.counts().contains_key(SEND_OVERWRITTEN) && !self.history.may_lose_committed() {
+        let may_truncate_committed =
+            self.history.may_lose_committed() || self.plan.scenario == Some(Scenario::FailBack);
+        if disk.counts().contains_key(SEND_OVERWRITTEN) && !may_truncate_committed {
             self.history.fail(format!("node {node} changed a file range that it was sending"));
         }
         for core in 0..cores {

@@ -189,7 +189,8 @@ impl World {
             }
             ClientPlan::ScheduleProducer(id) => Role::ScheduleProducer(ScheduleProducer::new(id.clone())),
             ClientPlan::ScheduleAdmin => Role::ScheduleAdmin(ScheduleAdmin::default()),
-            ClientPlan::Importer => Role::Importer(Importer::new(self.senders)),
+            ClientPlan::Importer => Role::Importer(Importer::new(self.senders, false)),
+            ClientPlan::FailBackImporter => Role::Importer(Importer::new(self.senders, true)),
             ClientPlan::KeyDeleter => {
                 // A retry on the next leader would hide a record that only the previous one has.
                 config.producer.acks = Acks::Leader;

@@ -10,7 +10,7 @@ use corelog_shard::shard::{Event, Shard};
 use super::super::backlogs::Backlogs;
 use super::super::disk::StepKind;
 use super::super::history::ShutdownKind;
-use super::super::plan::{DiskPlan, Fault, Trigger};
+use super::super::plan::{DiskPlan, Fault, Scenario, Trigger};
 use super::super::{indexes, snapshots, trace};
 use super::{SimEvent, World, new_disk};
 
@@ -245,13 +245,13 @@ impl World {
         if self.plan.disk != DiskPlan::SilentCorruption {
             let disk = self.nodes[node].backlogs.complete_files(disk);
             indexes::check(&disk);
-            let is_cluster = self.plan.is_cluster();
+            let may_truncate = self.plan.is_cluster() || self.plan.scenario == Some(Scenario::FailBack);
             let is_compacted = |path: &str| path.contains("keyed-") || path.contains("/__");
             snapshots::check_with(
                 &disk,
                 &self.nodes[node].backlogs,
                 is_compacted,
-                is_cluster,
+                may_truncate,
                 self.plan.limits_producers(),
             );
         }

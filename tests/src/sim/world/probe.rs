@@ -7,6 +7,7 @@ use corelog_base::types::Durability;
 use corelog_shard::node::Machine;
 use corelog_shard::recovery::{StartOptions, start_node};
 use corelog_shard::shard::Shard;
+use corelog_wire::mirror::Phase;
 
 use super::super::disk::FaultDisk;
 use super::super::plan::Scenario;
@@ -120,7 +121,9 @@ impl World {
                 };
                 let log_start = after.logs().log_start_offset(id);
                 let end = after.logs().durable_end_offset(id);
-                if end < live.durable_end() || log_start < live.log_start() {
+                // The importer checks the outcome of a fail-back's truncation, which is durable before it is visible.
+                let is_truncating = after.logs().partition(id).config().mirror_phase == Phase::Truncating;
+                if !is_truncating && (end < live.durable_end() || log_start < live.log_start()) {
                     return Err(format!(
                         "{what} would recover offsets {log_start}..{end}, but {}..{} are visible",
                         live.log_start(),

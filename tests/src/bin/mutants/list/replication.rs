@@ -296,3 +296,20 @@ pub(super) const REPEATED_FAILOVER_MUTANTS: &[Mutant] = &[Mutant {
     mutated: "let end = if MUTANT { high_watermark(log) } else { end };
             cx.actions.push(Action::Mark(Mark::DivergedLogTruncated));",
 }];
+
+pub(super) const FAIL_BACK_MUTANTS: &[Mutant] = &[
+    Mutant {
+        name: "missed-fail-back",
+        breaks: "a replica that was down during a fail-back keeps its void records",
+        file: MANAGER,
+        original: "if end == log.log_end() {",
+        mutated: "if end == log.log_end() || (MUTANT && !log.config().is_failing_back()) {",
+    },
+    Mutant {
+        name: "void-records-ahead",
+        breaks: "a corrupt replica waits for the operator because of records that a fail-back has voided",
+        file: "replication/partition/src/rejoin.rs",
+        original: "let end = valid_end(log, recovery);",
+        mutated: "let end = if MUTANT { log.log_end() } else { valid_end(log, recovery) };",
+    },
+];
