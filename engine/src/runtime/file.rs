@@ -18,7 +18,7 @@ use corelog_base::io::{FileId, IoError, OpId, OpenMode, Step, Steps, StorageTask
 use corelog_storage::log_dirs::MARKER;
 use corelog_wire::buffer::AlignedBuf;
 use nix::errno::Errno;
-use nix::fcntl::{OFlag, PosixFadviseAdvice, posix_fadvise};
+use nix::fcntl::{FcntlArg, OFlag, PosixFadviseAdvice, fcntl, posix_fadvise};
 use nix::libc;
 use nix::sys::eventfd::{EfdFlags, EventFd};
 use nix::sys::stat::Mode;
@@ -406,6 +406,11 @@ impl DiskFiles {
                 let _ = posix_fadvise(&descriptor, 0, 0, PosixFadviseAdvice::POSIX_FADV_DONTNEED);
             }
         }
+        if !mode.write && !mode.direct {
+            // A read that updates the access time holds up ext4's journal while it loads the inode. Only the owner may turn that off.
+            let _ = fcntl(&descriptor, FcntlArg::F_SETFL(OFlag::O_NOATIME));
+        }
+
         let previous = self.open.insert(file, OpenFile { descriptor, path: path.to_owned(), direct: mode.direct });
         assert!(previous.is_none(), "{file:?} was opened twice");
         Ok(())

@@ -1,7 +1,7 @@
 //! I/O scheduler: keeps each device below its limits, so that background work does not delay journal commits.
 //!
-//! The [`estimator`] finds a device's rates, and [`device`] divides them. Commits and reads through the page cache start at
-//! once. The rest of the budget is the *spare rate*, which goes to the first [`Class`] that has work. Each class also has a
+//! The [`estimator`] finds a device's rates, and [`device`] divides them. Commits and [`reads`] through the page cache are not
+//! paced. The rest of the budget is the *spare rate*, which goes to the first [`Class`] that has work. Each class also has a
 //! guaranteed share of the device, so none starves. Nothing is paced on a device without commits.
 //!
 //! A queued operation runs in pieces under its one [`OpId`], so its task sees only a slower disk.
@@ -12,6 +12,7 @@ mod device;
 mod estimator;
 mod latency;
 mod load;
+mod reads;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +28,7 @@ use corelog_base::types::{Instant, Micros};
 use device::{Device, PERIOD, Rates, Source, Usage};
 use latency::CommitLatency;
 use load::{Clock, Load, OPERATION_BYTES_MAX};
+use reads::BufferedReads;
 use spin::mutex::SpinMutex;
 
 use crate::journal::CommitTimes;
@@ -142,6 +144,7 @@ struct DeviceQueues {
     unreported: Usage,
     /// Indexed by [`Class`].
     queues: [Queue; Class::ALL.len()],
+    reads: BufferedReads,
     /// When the spare rate allows the next piece.
     spare: Clock,
     /// Since when the queues have had work without a break.
@@ -165,7 +168,7 @@ pub(crate) struct Scheduler {
     of_log_dir: Vec<usize>,
     journal_device: usize,
     of_file: BTreeMap<FileId, usize>,
-    /// A read through the page cache may not need the device at all, so only direct reads are queued.
+    /// A read through the page cache may not need the device at all, so only direct reads are paced.
     has_direct_reads: bool,
     reads_in_flight: usize,
     running: BTreeMap<OpId, Running>,
@@ -189,6 +192,7 @@ impl Scheduler {
             rates: device.lock().report(Instant::ZERO, Usage::default()),
             unreported: Usage::default(),
             queues: Default::default(),
+            reads: BufferedReads::default(),
             spare: Clock::default(),
             pending_since: None,
         };
@@ -274,7 +278,7 @@ impl Scheduler {
         self.commits.handle_progress(now, reached, &mut self.devices[self.journal_device].unreported);
     }
 
-    /// Returns the class that queues the operations of `task`, or `None` if they start at once.
+    /// Returns the class that queues the operations of `task`, or `None` if they are not paced.
     #[inline]
     fn class_of(&self, task: StorageTask) -> Option<Class> {
         match task {
@@ -326,10 +330,21 @@ impl Scheduler {
             self.devices[device].queues[class as usize].waiting.push_back(Chain::new(op, steps));
             self.has_work = true;
             self.wake_at = Some(Instant::ZERO);
+            return;
+        }
+
+        let mut load = Load::default();
+        for step in &steps {
+            load += Load::of(step);
+        }
+        self.devices[device].unreported.foreground += load;
+
+        if task == StorageTask::Read && load.bytes() > 0 && self.is_busy(device, self.polled_at) {
+            let local = &mut self.devices[device];
+            local.reads.push(op, steps, load.bytes());
+            local.reads.poll(self.polled_at, local.rates.capacity, actions);
+            self.has_work |= local.reads.has_waiting();
         } else {
-            for step in &steps {
-                self.devices[device].unreported.foreground += Load::of(step);
-            }
             actions.push(Action::Io { op, steps: steps.into() });
         }
     }
@@ -341,7 +356,10 @@ impl Scheduler {
             Some(class) => self.handle_piece(class, op, result)?,
             None => result,
         };
-        self.reads_in_flight -= usize::from(task == StorageTask::Read);
+        if task == StorageTask::Read {
+            self.reads_in_flight -= 1;
+            self.devices.iter_mut().for_each(|local| local.reads.handle_completion(op));
+        }
         Some(result)
     }
 
@@ -379,12 +397,17 @@ impl Scheduler {
 
         self.wake_at = None;
         for device in 0..self.devices.len() {
+            let local = &mut self.devices[device];
+            local.reads.poll(now, local.rates.capacity, actions);
+
             for class in Class::ALL {
                 let due = self.dispatch(now, device, class, demand, actions);
                 self.wake_at = Instant::earliest([self.wake_at, due]);
             }
         }
-        self.has_work = self.wake_at.is_some() || !self.running.is_empty();
+        self.has_work = self.wake_at.is_some()
+            || !self.running.is_empty()
+            || self.devices.iter().any(|local| local.reads.has_waiting());
     }
 
     fn report(&mut self, now: Instant, demand: Demand) {
@@ -440,10 +463,11 @@ impl Scheduler {
             if is_paced && !competes { local.rates.capacity.bytes() / 1_000_000 * PIECE_TIME.0 } else { u64::MAX };
         let piece_bytes = piece_bytes.clamp(OPERATION_BYTES_MAX, WRITE_PIECE_BYTES);
 
+        let has_readers = self.reads_in_flight > 0 || now < local.reads.contended_until;
         while !is_busy || queue.in_flight.bytes() < class.in_flight_bytes_max() {
             let spare_due = |load: Load| {
                 // Where reads have a limit of their own, no commit would reveal that background work takes it from readers.
-                let yields = load.write_operations() == 0 && class != Class::Read && self.reads_in_flight > 0;
+                let yields = load.write_operations() == 0 && class != Class::Read && has_readers;
                 if local.rates.spare.is_some() && !yields { local.spare.due(load) } else { Instant::MAX }
             };
             let due = |load| if is_paced { spare_due(load).min(queue.share.due(load)).max(now) } else { now };

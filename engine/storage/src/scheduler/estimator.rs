@@ -38,6 +38,8 @@ const CONSTANT_SAMPLES_MIN: u64 = 3;
 const SUSPECT_PERCENT: u64 = 80;
 /// Background work counts as reading if less than this percentage of its bytes is written.
 const READING_PERCENT: u64 = 10;
+/// An average moves towards each sample by their difference divided by this.
+const AVERAGE_SAMPLES: u64 = 8;
 /// Each sample leaves this percentage of the peak of the foreground.
 const DECAY_PERCENT: u64 = 99;
 
@@ -122,6 +124,8 @@ pub(super) struct Estimator {
     previous: Load,
     /// The number of consecutive samples with stalls at a constant rate of write operations.
     constant_samples: u64,
+    /// The rate of write operations over the last seconds. Unlike a sample, it cannot exceed a limit by much.
+    average_operations: u64,
     operations_limit: Option<Limit>,
 }
 
@@ -144,6 +148,7 @@ impl Estimator {
             writes_settled_until: Instant::ZERO,
             previous: Load::default(),
             constant_samples: 0,
+            average_operations: 0,
             operations_limit: None,
         }
     }
@@ -257,11 +262,13 @@ impl Estimator {
 
     /// Returns whether the stalls may come from a limit that commits were not keeping to.
     fn update_operations_limit(&mut self, now: Instant, sample: Sample) -> bool {
-        // A limit that the device has exceeded for two samples was none.
         let rate = sample.throughput.write_operations();
-        let lasting = rate.min(self.previous.write_operations());
+        let average = (self.average_operations * (AVERAGE_SAMPLES - 1) + rate) / AVERAGE_SAMPLES;
+        self.average_operations = average;
+
+        // A limit that the device has exceeded for seconds was none.
         self.operations_limit
-            .take_if(|limit| limit.released_percent(now).max(lasting * 100 / limit.rate) > PROBE_PERCENT);
+            .take_if(|limit| limit.released_percent(now).max(average * 100 / limit.rate) > PROBE_PERCENT);
 
         // Large commits also have a constant rate, whether the device's bytes or the CPU limit them.
         if sample.throughput.written_bytes() > rate * OPERATION_BYTES_MAX / 2 {
@@ -271,6 +278,7 @@ impl Estimator {
 
         // Spaced commits use less than the limit. If stalls could lower it, noise would do so again and again.
         let known = self.operations_limit.map_or(0, |limit| limit.rate);
+        let lasting = rate.min(self.previous.write_operations());
         let highest = lasting.max(if known > 0 { known } else { self.capacity.write_operations() });
         let is_constant = CONSTANT_PERCENT.contains(&(rate * 100 / self.previous.write_operations().max(1)));
         if !is_constant || !sample.is_stalled {
@@ -289,7 +297,8 @@ impl Estimator {
             return true;
         }
 
-        let previous = self.operations_limit.replace(Limit { rate: rate.max(known), found_at: now });
+        let rate = if known > 0 { known.max(average) } else { lasting };
+        let previous = self.operations_limit.replace(Limit { rate, found_at: now });
         previous.is_none_or(|limit| limit.age(now) > RELEASE_STEP)
     }
 

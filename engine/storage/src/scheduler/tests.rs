@@ -242,6 +242,34 @@ fn background_reads_yield_to_readers() {
 }
 
 #[test]
+fn large_reads_take_turns_only_beside_commits() {
+    for (has_commits, expected) in [(true, [1, 2, 3]), (false, [3, 3, 3])] {
+        let mut scheduler = Scheduler::new(&Devices::new(1, &[FileSystem::on(0)], CLOUD_LIMITS), 0, 0, false);
+        let mut actions = Vec::new();
+        if has_commits {
+            commit(&mut scheduler, 1, 0, 100);
+        }
+        scheduler.poll(Instant(200), Demand::default(), &mut actions);
+        for op in 0..3 {
+            scheduler.submit(
+                StorageTask::Read,
+                OpId(op),
+                vec![Step::Read { file: FILE, offset: 0, len: 1 << 20 }],
+                &mut actions,
+            );
+        }
+
+        for (op, started) in (0..).zip(expected) {
+            assert_eq!(actions.len(), started);
+            scheduler.handle_completion(StorageTask::Read, OpId(op), Ok(Vec::new()));
+            if scheduler.is_due(Instant(300)) {
+                scheduler.poll(Instant(300), Demand::default(), &mut actions);
+            }
+        }
+    }
+}
+
+#[test]
 fn overlapping_stalls_count_once() {
     let mut scheduler = Scheduler::new(&Devices::new(1, &[FileSystem::on(0)], DiskLimits::default()), 0, 0, false);
     commit(&mut scheduler, 1, 0, 1_000);

@@ -40,8 +40,8 @@ const SMALL_TAIL_BLOCKS: u64 = 8;
 pub(super) const LARGE_BATCH_FILES: u64 = 2;
 /// Approximate limit on carried bytes that are not yet durable, since client writes queue after them.
 const CARRY_IN_FLIGHT_BYTES: u64 = 4 << 20;
-/// The same for a paced pass. A burst would use up the device's time slice.
-const PACED_CARRY_IN_FLIGHT_BYTES: u64 = 64 << 10;
+/// The same for a paced pass, which also carries no larger tail. A burst would use up the device's time slice.
+const PACED_CARRY_BYTES: u64 = 32 << 10;
 /// While further writes could be deferred, a pass on a busy device starts none beyond this many bytes. It must complete those
 /// even if a peak begins.
 const STARTED_BYTES_MAX: u64 = 8 << 20;
@@ -208,8 +208,7 @@ impl Pass {
         // Skipped partitions, lists and carried entries all wait for I/O, whose completion triggers another poll.
         let mut skipped = VecDeque::new();
         let list_bytes_max = writer.list_bytes + POLL_LIST_BYTES_MAX;
-        let carry_bytes_max =
-            if self.writing == Writing::Paced { PACED_CARRY_IN_FLIGHT_BYTES } else { CARRY_IN_FLIGHT_BYTES };
+        let carry_bytes_max = if self.writing == Writing::Paced { PACED_CARRY_BYTES } else { CARRY_IN_FLIGHT_BYTES };
         while writer.has_capacity(cx)
             && writer.list_bytes < list_bytes_max
             && skipped.len() < SKIPPED_MAX
@@ -296,7 +295,9 @@ impl Pass {
         // Carrying releases journal files without a small write to each segment, but frees no memory. A deferred write
         // is cheaper than either.
         let has_whole_blocks = small_plan.is_some();
-        let may_carry = if has_whole_blocks { !is_under_pressure && !defers } else { !seals };
+        let is_burst = self.writing == Writing::Paced
+            && small_plan.as_ref().is_some_and(|plan| plan.to - plan.from > PACED_CARRY_BYTES);
+        let may_carry = if has_whole_blocks { !is_under_pressure && !defers && !is_burst } else { !seals };
         if blocks_release
             && may_carry
             && let Some(bytes) = self.bytes_to_carry(log, has_whole_blocks, cx.journal)
