@@ -44,8 +44,9 @@ for precache in False, True:
         os.pwrite(segment, block, extent * 8192)
     os.posix_fallocate(segment, 31 * 4096, 1 << 20)
 
-    # Evict the extent tree, and read back the metadata of the journal.
-    subprocess.run(["sync", "-f", mount], check=True)
+    # Freezing empties ext4's own journal, which pins the extent tree. The write reads the other file's metadata back.
+    for option in "--freeze", "--unfreeze":
+        subprocess.run(["fsfreeze", option, mount], check=True)
     subprocess.run(["blockdev", "--flushbufs", device], check=True)
     os.write(journal, block)
 

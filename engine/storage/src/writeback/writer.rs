@@ -112,14 +112,12 @@ impl Unsynced {
         self.writes.push(write);
     }
 
-    fn is_full(&self, now: Instant, cx: &WriteBackContext<'_>) -> bool {
-        let scheduler = &cx.io.scheduler;
+    /// `operations_per_second` is the capacity of a device that has commits.
+    fn is_full(&self, tail_bytes: usize, operations_per_second: Option<u64>) -> bool {
         let operations = (self.writes.len() + self.indexes * INDEX_OPERATIONS) as u64;
-        let operations_max = scheduler.stats().operations_per_second * SYNC_TIME.0 / 1_000_000;
-
         self.writes.len() >= UNSYNCED_WRITES_MAX
-            || self.bytes >= cx.tails.limit() as u64 / UNSYNCED_DIVISOR
-            || (scheduler.is_device_busy(now) && operations >= operations_max)
+            || self.bytes >= tail_bytes as u64 / UNSYNCED_DIVISOR
+            || operations_per_second.is_some_and(|rate| operations >= rate * SYNC_TIME.0 / 1_000_000)
     }
 }
 
@@ -328,7 +326,8 @@ impl SegmentWriter {
         }
 
         let expects_more = if is_flushing { self.tail.running > 0 } else { self.backlog.running > 0 };
-        if !expects_more || self.unsynced.is_full(now, cx) {
+        let capacity = cx.io.scheduler.is_device_busy(now).then(|| cx.io.scheduler.stats().operations_per_second);
+        if !expects_more || self.unsynced.is_full(cx.tails.limit(), capacity) {
             let writes = core::mem::take(&mut self.unsynced).writes;
             let steps = sync_all(writes.iter().map(|write| write.log_dir).collect());
             self.syncing = Some((cx.io.submit(StorageTask::WriteBack, steps), writes));
@@ -502,10 +501,15 @@ mod tests {
     use crate::log::directory_lock::DirectoryLock;
 
     #[test]
-    fn sync_is_due_by_writes_bytes_or_indexes() {
-        for (tail_bytes, indexed, expected) in [(1 << 30, (0, 0), 1024), (1 << 18, (0, 0), 4), (1 << 30, (1, 1), 8)] {
+    fn sync_is_due_by_writes_bytes_or_operations() {
+        for (tail_bytes, capacity, indexed, expected) in [
+            (1 << 30, None, (1, 1), 1024),
+            (1 << 18, None, (0, 0), 4),
+            (1 << 30, Some(1_000), (0, 0), 16),
+            (1 << 30, Some(3_000), (1, 1), 7),
+        ] {
             let mut unsynced = Unsynced::default();
-            while !unsynced.is_full(tail_bytes) {
+            while !unsynced.is_full(tail_bytes, capacity) {
                 let after = FlushPoint::begin(Offset(0));
                 let plan = WriteBackPlan { segment: Offset(0), from: 0, to: 4096, seal: None, after };
                 let lock = DirectoryLock::new(PartitionId(0)).acquire(Holder::WriteBack);
