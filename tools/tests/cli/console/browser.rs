@@ -297,7 +297,7 @@ fn scans_advance_without_scripts_and_tables_are_sorted() {
     produce(&source.bootstrap(), "payments", Compression::None, &[record(1_767_225_600_000, b"1")]);
     run(&cli.bootstrap, &format!("migrate --from {} --verify --skip-acls", source.bootstrap()));
     browser.click("Migration");
-    browser.expect(&["payments Copying", "2026-01-01 00:00:00.000"]);
+    browser.expect(&["payments Read-only copy", "2026-01-01 00:00:00.000"]);
     browser.screenshot("migration");
     browser.check_log();
 }

@@ -21,7 +21,7 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "spare-rate-unused",
         breaks: "background work gets only its guaranteed share",
         file: "engine/storage/src/scheduler/device.rs",
-        original: "has_spare.then_some(spare)",
-        mutated: "(has_spare && !MUTANT).then_some(spare)",
+        original: "has_spare.then_some(self.calibration.estimate(spare))",
+        mutated: "(has_spare && !MUTANT).then_some(self.calibration.estimate(spare))",
     },
 ];
