@@ -89,8 +89,11 @@ pub(crate) struct Mirror {
     #[arg(long, group = "mode", conflicts_with = "from")]
     fail_over: bool,
     /// Make a former primary at --bootstrap read-only, move the records that --from lacks to other topics, and exit
-    #[arg(long, conflicts_with_all = ["fail_over", "verify", "cutover", "metrics"])]
+    #[arg(long, group = "switch", conflicts_with_all = ["fail_over", "verify", "metrics"])]
     fail_back: bool,
+    /// With --fail-back: continue even if clients still write to the former primary
+    #[arg(long, requires = "fail_back")]
+    allow_producers: bool,
     /// Address for /metrics (Prometheus) and /healthz, or `off`; port 0 picks a free port
     #[arg(long, value_name = "IP:PORT", default_value = "off", value_parser = metrics_address, conflicts_with = "mode")]
     metrics: MetricsAddress,
@@ -135,10 +138,10 @@ struct Options {
     #[arg(long, group = "mode")]
     verify: bool,
     /// Wait until the source is idle, finish and verify the copy, and make the topics writable
-    #[arg(long, group = "mode")]
+    #[arg(long, groups = ["mode", "switch"])]
     cutover: bool,
-    /// With --cutover: the time for which the source must have no new records or commits
-    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "5", requires = "cutover")]
+    /// The time for which the cluster that the clients have left must have no new records, and with --cutover no commits
+    #[arg(long, value_name = "SECONDS", value_parser = seconds, default_value = "5", requires = "switch")]
     idle: Duration,
     /// With --cutover: do not wait for groups to lose their members
     #[arg(long, requires = "cutover")]
@@ -163,7 +166,7 @@ impl Mirror {
             options.connect.connect()?;
             switch::fail_over(&options.planner(false), &mut options.target())
         } else if self.fail_back {
-            options.connected_session()?.fail_back()
+            options.connected_session()?.fail_back(self.allow_producers)
         } else if options.dry_run || options.verify || options.cutover {
             options.connected_session()?.run()
         } else {
@@ -276,7 +279,10 @@ impl Session<'_> {
         Ok(())
     }
 
-    fn fail_back(&mut self) -> Result<()> {
+    fn fail_back(&mut self, allows_producers: bool) -> Result<()> {
+        if !allows_producers {
+            switch::check_idle(&self.planner, &mut self.source, &mut self.target, self.options.idle)?;
+        }
         switch::fail_back(&self.planner, &mut self.source, &mut self.target, self.options.dry_run)?;
 
         // No mirror has seen the revocations of the outage. They cannot be told from ACLs that only this cluster needs.

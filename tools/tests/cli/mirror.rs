@@ -200,7 +200,7 @@ fn swap_roles(round: u32, primary: &mut Site, standby: &Site, committed: &Mutex<
         let listed = primary.near.run(&words("txn list --state prepare-commit"));
         listed.status == 0 && listed.out.is_empty()
     });
-    let output = mirror(Some(&standby.far), &primary.near, "--fail-back");
+    let output = mirror(Some(&standby.far), &primary.near, "--fail-back --allow-producers");
     assert!(output.contains("plain-0: diverged at offset 10; saved 3 records"), "{output}");
     assert_eq!(saved(&primary.near, "plain", &output), ["100", "101", "102"]);
     assert_eq!(offsets(&primary.near, "readers"), ["plain 0 10"]);
@@ -249,20 +249,51 @@ fn planned_round_trip_copies_only_new_records() {
     east.run_ok(&words("topic create t --config cleanup.policy=compact"));
     set(&east, "common");
     mirror(Some(&east), &west, "--cutover --idle 10ms");
-    let dry_run = || mirror(Some(&west), &east, "--fail-back --dry-run");
+    let dry_run = || mirror(Some(&west), &east, "--fail-back --idle 10ms --dry-run");
     assert!(dry_run().contains("would become read-only, and lose its last 0 offsets"));
     set(&east, "late");
     assert!(dry_run().contains("lose its last 1 offset"));
     set(&west, "new");
     east.assert_fails(&["mirror", "--verify", "--from", &west.bootstrap], 1, "needs `corelog mirror --fail-back`");
 
-    let output = mirror(Some(&west), &east, "--fail-back");
+    let output = mirror(Some(&west), &east, "--fail-back --idle 10ms");
     assert_eq!(saved(&east, "t", &output), ["late"]);
     assert_eq!(values(&east, "t"), ["common"]);
     assert!(set(&east, "refused").err.contains("read-only"));
     mirror(Some(&west), &east, "--cutover --idle 10ms");
     assert_eq!(values(&east, "t"), ["common", "new"]);
-    assert_eq!(mirror(Some(&east), &west, "--fail-back"), "1 topic can follow the source\n");
+    assert_eq!(mirror(Some(&east), &west, "--fail-back --idle 10ms"), "1 topic can follow the source\n");
+}
+
+#[test]
+#[ignore = "full tier"]
+fn fail_back_is_refused_while_the_target_has_producers() {
+    let [east, west] = [(); 2].map(|()| Cluster::spawn(&words(SMALL)));
+    for topic in ["busy", "quiet"] {
+        produce(&east, topic, 0..1);
+    }
+    mirror(Some(&east), &west, "--verify");
+    mirror(None, &west, "--fail-over");
+
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        let _stop = SetOnDrop(&is_done);
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                east.run_with(&words("produce busy"), b"late\n");
+                std::thread::sleep(Duration::from_millis(200));
+            }
+        });
+
+        // The time outlasts a stall of a shared disk.
+        let fail_back = ["mirror", "--fail-back", "--idle=15", "--from", &west.bootstrap];
+        east.assert_fails(&fail_back, 1, "busy-0 still gets records");
+        produce(&east, "quiet", 1..2);
+
+        let output = mirror(Some(&west), &east, "--fail-back --allow-producers");
+        assert_eq!(saved(&east, "quiet", &output), ["1"]);
+        assert_eq!(values(&east, "busy"), ["0"]);
+    });
 }
 
 /// Fails a topic over and back. Only its first and last partitions have records.
@@ -281,7 +312,7 @@ fn check_wide_round_trip(partitions: u32) {
     write(&east, "late");
     write(&west, "new");
 
-    let output = mirror(Some(&west), &east, "--fail-back");
+    let output = mirror(Some(&west), &east, "--fail-back --idle 10ms");
     assert_eq!(saved(&east, "t", &output), ["late"; 2]);
     assert_eq!(values(&east, "t"), ["common"; 2]);
     mirror(Some(&west), &east, "--verify");
@@ -309,7 +340,7 @@ fn given_up_offsets_apply_to_no_other_records() {
     mirror(Some(&east), &west, "--cutover --idle 10ms");
     assert!(!configs(&west).contains("0:1-1"));
 
-    mirror(Some(&west), &east, "--fail-back");
+    mirror(Some(&west), &east, "--fail-back --idle 10ms");
     assert!(configs(&east).split_whitespace().any(|word| word == "0:1-1,0:3-4"), "{}", configs(&east));
 }
 
@@ -338,11 +369,11 @@ fn tiered_topic_fails_back_unless_diverged_records_are_uploaded() {
     }
     await_upload("uploaded", 5);
 
-    let refused = east.run(&["mirror", "--fail-back", "--from", &west.bootstrap]);
+    let refused = east.run(&["mirror", "--fail-back", "--idle=10ms", "--from", &west.bootstrap]);
     assert!(refused.status == 1 && refused.err.contains("the object store has its later records"), "{}", refused.err);
     assert_eq!(values(&east, "uploaded").len(), 5);
     east.run_ok(&words("topic delete uploaded"));
-    mirror(Some(&west), &east, "--fail-back");
+    mirror(Some(&west), &east, "--fail-back --idle 10ms");
     mirror(Some(&west), &east, "--verify");
     for topic in ["local", "uploaded"] {
         assert_eq!(saved(&east, topic, &refused.out), ["3", "4"]);
@@ -369,7 +400,7 @@ fn fail_back_needs_all_nodes_upgraded_long_tier() {
     for id in [1, 2] {
         for asked in [1, 2] {
             let node = Cluster { bootstrap: nodes.address(asked).to_string(), broker: None };
-            node.assert_fails(&["mirror", "--fail-back", "--from", &west.bootstrap], 1, "0.5 or later");
+            node.assert_fails(&["mirror", "--fail-back", "--idle=10ms", "--from", &west.bootstrap], 1, "0.5 or later");
         }
         produce(&east, "t", 7..8);
 
@@ -378,7 +409,7 @@ fn fail_back_needs_all_nodes_upgraded_long_tier() {
         nodes.restart(id);
         assert_eq!(east.run(&words("cluster health --wait 60")).status, 0);
     }
-    let output = mirror(Some(&west), &east, "--fail-back");
+    let output = mirror(Some(&west), &east, "--fail-back --idle 10ms");
     assert_eq!(saved(&east, "t", &output), ["7", "7"]);
     assert_eq!(values(&east, "t"), ["0", "1"]);
 }
@@ -416,7 +447,7 @@ fn replica_that_missed_the_fail_back_truncates() {
     fill(&west, "t", 3, 7);
 
     nodes.node_mut(3).stop();
-    let output = mirror(Some(&west), &east, "--fail-back");
+    let output = mirror(Some(&west), &east, "--fail-back --idle 10ms");
     assert_eq!(saved(&east, "t", &output).len(), 15);
     mirror(Some(&west), &east, "--cutover --idle 10ms");
     nodes.restart(3);
@@ -501,7 +532,7 @@ fn source_that_rewrote_records_is_not_followed() {
     assert!(service.metric("sync_age_seconds").is_some() && service.metric("missed_offsets_total") == Some(0.0));
 
     mirror(None, &target, "--fail-over");
-    let output = mirror(Some(&target), &source, "--fail-back");
+    let output = mirror(Some(&target), &source, "--fail-back --idle 10ms");
     assert_eq!(saved(&source, "t", &output), ["0", "7", "8"]);
     mirror(Some(&target), &source, "--verify");
     assert_eq!(values(&source, "t"), ["0", "1"]);
@@ -542,13 +573,13 @@ fn deletions_during_an_outage_are_listed_and_do_not_stop_the_mirror() {
     }
     west.run_ok(&words("acl add --principal bob --operation read --topic other"));
     mirror(Some(&west), &east, "--cutover --idle 10ms");
-    mirror(Some(&east), &west, "--fail-back");
+    mirror(Some(&east), &west, "--fail-back --idle 10ms");
     mirror(None, &west, "--fail-over");
     west.run_ok(&words("topic delete gone"));
     west.run_ok(&words("acl remove --principal bob --yes"));
     produce(&west, "new", 0..1);
 
-    let output = mirror(Some(&west), &east, "--fail-back");
+    let output = mirror(Some(&west), &east, "--fail-back --idle 10ms");
     assert!(output.contains("topic gone is only in the target") && output.contains("User:bob"), "{output}");
     let service = Mirror::start(&west, &east);
     service.await_log("copying 2 of 2 partitions");

@@ -178,7 +178,7 @@ fn a_fail_back_replaces_diverged_schemas() {
     run(&west, "mirror --fail-over");
     assert_eq!(former.register("s", "diverged", 200)["id"], primary.register("s", "new", 200)["id"]);
 
-    for mode in ["--fail-back", "--verify"] {
+    for mode in ["--fail-back --idle 10ms", "--verify"] {
         run(&east, &format!("mirror --from {} {mode}", west.bootstrap));
     }
     assert_eq!(former.get("/subjects/s/versions/2"), primary.get("/subjects/s/versions/2"));

@@ -203,7 +203,7 @@ impl Remote {
     }
 
     /// Returns the leader and leader epoch of a tracked partition.
-    fn leader(&self, partition: &Partition) -> Option<(i32, i32)> {
+    pub(super) fn leader(&self, partition: &Partition) -> Option<(i32, i32)> {
         self.driver.client().metadata().leader(&partition.topic, partition.index)
     }
 

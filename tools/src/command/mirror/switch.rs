@@ -3,7 +3,7 @@
 //! Both change only the target. A topic whose partitions are offline does not delay the others.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use corelog_wire::mirror::{MirrorState, Phase};
 
@@ -111,6 +111,39 @@ fn offsets_beyond_forks(target: &mut Remote, primary: &Described, former: &Descr
     let forks = primary.state.forks.iter().map(|fork| fork.end).chain(std::iter::repeat(0));
     let logs = target.bounds(&partitions_of(&former.description))?;
     Ok(logs.iter().zip(forks).map(|(log, fork)| (log.end - fork.max(log.start)).max(0) as u64).sum())
+}
+
+/// Fails if a topic that would begin to fail back gets a record within `idle`. Its clients may never have left, as in a drill.
+pub(super) fn check_idle(planner: &Planner, source: &mut Remote, target: &mut Remote, idle: Duration) -> Result<()> {
+    repeat(target, |target| {
+        let primaries = planner.describe(source)?;
+        let mut partitions = Vec::new();
+        for (name, former) in &planner.describe(target)? {
+            if primaries.get(name).is_some_and(|primary| fail_back_refusal(primary, former).is_none()) {
+                partitions.extend(partitions_of(&former.description));
+            }
+        }
+        if partitions.is_empty() {
+            return Ok(Some(()));
+        }
+
+        // An offline partition gets no records, and must not delay the other topics.
+        target.track(partitions.iter());
+        partitions.retain(|partition| target.leader(partition).is_some());
+
+        let before = target.bounds(&partitions)?;
+        target.pause(idle);
+        let after = target.bounds(&partitions)?;
+
+        match before.iter().zip(&after).position(|(before, after)| after.end > before.end) {
+            None => Ok(Some(())),
+            Some(index) => Err(target.fatal(format_args!(
+                "{} still gets records, so nothing was changed: if the clients stayed with this cluster, do not fail back; \
+                 otherwise stop its producers, or pass --allow-producers",
+                partitions[index]
+            ))),
+        }
+    })
 }
 
 /// Turns the topics of a former primary, the target, into copies of those that have replaced them.
