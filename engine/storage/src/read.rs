@@ -60,6 +60,9 @@ use crate::{
 
 /// Maximum size of one read, unless a single batch is larger.
 const READ_BYTES_MAX: u64 = 1 << 20;
+/// The same for a fetch through the page cache while there are commits. They wait for the core while the kernel allocates and
+/// copies the pages of a read, and again while its batches are verified.
+const BUSY_READ_BYTES_MAX: u64 = 256 << 10;
 /// Minimum size of one read.
 const READ_BYTES_MIN: u64 = 64 << 10;
 /// Bytes of reads started per iteration; the last may exceed it. The kernel copies cached pages during submission.
@@ -121,6 +124,8 @@ struct ReadJob {
     time_hint: Option<(Offset, i64)>,
     /// The size of the next or running read in bytes, which counts towards the memory limit while it runs.
     reserved: usize,
+    /// The maximum size of a fetch's reads, unless a single batch is larger.
+    read_bytes_max: u64,
     /// The partition's file generation when the job started.
     file_generation: u64,
     /// Files opened by the operation in flight.
@@ -163,6 +168,7 @@ impl ReadJob {
             offset_hint: None,
             time_hint: None,
             reserved: 0,
+            read_bytes_max: READ_BYTES_MAX,
             file_generation: partition.compaction.file_generation,
             opened: Vec::new(),
             is_zero_copy: false,
@@ -182,6 +188,16 @@ impl ReadJob {
 
     fn key(&self) -> SegmentKey {
         (self.partition, self.segment)
+    }
+
+    /// Returns the size of its reads for `purpose` in bytes, unless a batch needs more.
+    fn read_len(&self, purpose: Purpose, block: usize) -> u64 {
+        let wanted = match purpose {
+            Purpose::Fetch { max_bytes, .. } => (max_bytes as u64).min(self.read_bytes_max).max(READ_BYTES_MIN),
+            Purpose::Time { .. } => READ_BYTES_MIN,
+            Purpose::MaxTimestamp { .. } => READ_BYTES_MAX,
+        };
+        wanted + block as u64
     }
 
     /// Moves a lookup's bound up to the current one: per-segment timestamp maxima describe only the current log.
@@ -304,6 +320,12 @@ impl Reads {
         job.is_follower = owner.is_copy();
         job.is_read_committed = is_read_committed && from < partition.producers.transactional_end;
 
+        // Each read from the backlog starts with an extent list, so those stay large.
+        let is_in_file = partition.backlog.spans().front().is_none_or(|span| from < span.offset);
+        if self.uses_page_cache && is_in_file && cx.io.scheduler.is_device_busy(self.now) {
+            job.read_bytes_max = BUSY_READ_BYTES_MAX;
+        }
+
         if job.pool.is_some() {
             self.backlog.unstarted.push_back(job);
         } else {
@@ -364,13 +386,14 @@ impl Reads {
         {
             job.offset_hint = None;
             job.expected = Some(hole.offsets.end);
-            job.stage = ReadStage::Data { position: hole.bytes.end, len: read_len(&job.purpose, block), trusted: true };
+            job.stage =
+                ReadStage::Data { position: hole.bytes.end, len: job.read_len(job.purpose, block), trusted: true };
             return;
         }
 
         job.offset_hint = entry.map(|entry| job.segment + i64::from(entry.relative_offset));
         job.time_hint = time_hint;
-        job.stage = ReadStage::Data { position, len: read_len(&job.purpose, block), trusted: position == 0 };
+        job.stage = ReadStage::Data { position, len: job.read_len(job.purpose, block), trusted: position == 0 };
     }
 
     /// Looks up the start of a scan in the unwritten index entries, then in the cached index files. Returns `None` if
@@ -468,7 +491,7 @@ impl Reads {
 
     /// Returns the next result of claimed read-ahead, unless those returned in this poll, `bytes`, exhaust the budget.
     pub(crate) fn poll_claimed(&mut self, bytes: &mut usize) -> Option<(OpId, IoResult)> {
-        if *bytes >= READ_BYTES_PER_ITERATION {
+        if *bytes as u64 >= BUSY_READ_BYTES_MAX {
             return None;
         }
         let (op, result) = self.claimed.pop_front()?;
@@ -694,7 +717,7 @@ impl Reads {
 
                 job.expected = None;
                 job.time_hint = None;
-                job.stage = ReadStage::Data { position: 0, len: read_len(&job.purpose, cx.io.block), trusted: true };
+                job.stage = ReadStage::Data { position: 0, len: job.read_len(job.purpose, cx.io.block), trusted: true };
                 self.submit(p, job, cx);
             }
             ScanResult::Batches(batches) => self.handle_batches(p, job, batches, cx),
@@ -890,16 +913,6 @@ fn data_step(
     let offset = position.min(on_disk) / block * block;
     let len = ((position + len).min(on_disk).next_multiple_of(block) - offset) as usize;
     (Step::Read { file, offset, len }, len)
-}
-
-/// Returns the size of a job's reads in bytes, unless a batch needs more.
-fn read_len(purpose: &Purpose, block: usize) -> u64 {
-    let wanted = match *purpose {
-        Purpose::Fetch { max_bytes, .. } => (max_bytes as u64).clamp(READ_BYTES_MIN, READ_BYTES_MAX),
-        Purpose::Time { .. } => READ_BYTES_MIN,
-        Purpose::MaxTimestamp { .. } => READ_BYTES_MAX,
-    };
-    wanted + block as u64
 }
 
 /// Returns the first non-empty segment that ends after `from`, skipping gaps and segments emptied by compaction.

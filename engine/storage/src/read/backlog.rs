@@ -12,7 +12,7 @@ use corelog_base::io::{Action, IoResult, Mark, OpId, StorageTask};
 use corelog_base::types::Instant;
 
 use super::journal_ahead::JournalReadAhead;
-use super::{Purpose, ReadContext, ReadJob, ReadStage, Reads, flushed_len, is_deleted, read_len};
+use super::{Purpose, ReadContext, ReadJob, ReadStage, Reads, flushed_len, is_deleted};
 use crate::backlog::read::{CpuBudget, Mode, RangeData, RangeRequest, Round, RunningRound, Stretch};
 use crate::journal::Journal;
 use crate::log::partition_log::PartitionLog;
@@ -219,7 +219,7 @@ impl ReadJob {
         self.time_hint = None;
         self.expected = span.map(|span| span.offset);
         let position = span.map_or(0, |span| span.start.into());
-        self.stage = ReadStage::Data { position, len: read_len(&self.purpose, block), trusted: true };
+        self.stage = ReadStage::Data { position, len: self.read_len(self.purpose, block), trusted: true };
     }
 
     /// Returns the position and length of the bytes that the job wants next. In a pool, the length is its share.

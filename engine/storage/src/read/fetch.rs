@@ -15,10 +15,7 @@ use super::ahead::{Prefetch, Target};
 use super::cache::Cursor;
 use super::search::VerifiedBatches;
 use super::verified::{self, Extent};
-use super::{
-    Purpose, READ_BYTES_MAX, ReadContext, ReadJob, ReadStage, Reads, Unfiltered, data_step, file_len, finish,
-    flushed_len, read_len,
-};
+use super::{Purpose, ReadContext, ReadJob, ReadStage, Reads, Unfiltered, data_step, file_len, finish, flushed_len};
 use crate::log::aborted_search::{AbortedFile, AbortedSearch};
 use crate::log::partition_log::PartitionLog;
 use crate::{Fetched, SegmentRange, Slices};
@@ -101,7 +98,7 @@ impl Reads {
         match cursor.map(|cursor| cursor.position).or(verified.map(|extent| extent.position)) {
             Some(position) => {
                 job.expected = cursor.map(|cursor| cursor.offset);
-                job.stage = ReadStage::Data { position, len: read_len(&job.purpose, cx.io.block), trusted: true };
+                job.stage = ReadStage::Data { position, len: job.read_len(job.purpose, cx.io.block), trusted: true };
             }
             None => self.set_first_stage(p, &mut job, cx.io.block),
         }
@@ -216,7 +213,7 @@ impl Reads {
 
         // A fetch above the size of one read goes on while a sizable part of its limit is left.
         let rest = max_bytes.saturating_sub(len);
-        if needs_read && max_bytes as u64 > READ_BYTES_MAX && rest as u64 >= READ_BYTES_MAX / 4 {
+        if needs_read && max_bytes as u64 > job.read_bytes_max && rest as u64 >= job.read_bytes_max / 4 {
             job.purpose = Purpose::Fetch { from: next, max_bytes: rest, min_one_batch: false };
             job.offset_hint = None;
             job.is_sequential = true;
@@ -235,7 +232,7 @@ impl Reads {
         let Some(gathered) = &job.gathered else { return };
 
         let target = job.target(from);
-        let len = read_len(&gathered.purpose, cx.io.block);
+        let len = job.read_len(gathered.purpose, cx.io.block);
         let (step, bytes) = data_step(p, job.segment, file.id(), (position, len), cx.io.block);
         if self.ahead.accepts(target, bytes) {
             self.started_bytes += bytes;

@@ -15,7 +15,7 @@ use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 use crate::batch_search::{BatchSearcher, SearchError};
 use crate::log::partition_log::PartitionLog;
 use crate::read::timestamps::later;
-use crate::read::{Purpose, ReadJob, ReadStage, flushed_len, read_len};
+use crate::read::{Purpose, ReadJob, ReadStage, flushed_len};
 use crate::{FoundOffset, TimestampTarget};
 
 /// The result of scanning one buffer.
@@ -296,7 +296,7 @@ impl<'a> BufferScan<'a> {
         }
 
         // Read again from the start of this batch, enough to hold all of it.
-        let len = (needed as u64).max(read_len(&self.job.purpose, self.block));
+        let len = (needed as u64).max(self.job.read_len(self.job.purpose, self.block));
         if is_first && self.requested >= len {
             // That much was already requested, so the file is truncated.
             return self.handle_invalid(&"unexpected end of file");
@@ -497,7 +497,7 @@ pub(super) mod tests {
 
     fn run_job(p: &PartitionLog, mut job: ReadJob, (position, trusted): (u64, bool), file: &[u8]) -> ScanResult {
         let purpose = job.purpose;
-        job.stage = ReadStage::Data { position, len: read_len(&purpose, BLOCK), trusted };
+        job.stage = ReadStage::Data { position, len: job.read_len(purpose, BLOCK), trusted };
         for _ in 0..20 {
             let ReadStage::Data { position, len, .. } = job.stage else { panic!("there is no index stage here") };
             let block = BLOCK as u64;
@@ -514,7 +514,7 @@ pub(super) mod tests {
                     assert!(!trusted, "a trusted scan does not restart");
                     job.expected = None;
                     job.time_hint = None;
-                    job.stage = ReadStage::Data { position: 0, len: read_len(&purpose, BLOCK), trusted: true };
+                    job.stage = ReadStage::Data { position: 0, len: job.read_len(purpose, BLOCK), trusted: true };
                 }
                 end => return end,
             }

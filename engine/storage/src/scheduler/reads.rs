@@ -12,8 +12,8 @@ use corelog_base::types::{Instant, Micros};
 use super::load::Load;
 
 /// No read starts while those in flight take the device this long, unless they are fewer bytes than the minimum.
-const IN_FLIGHT_TIME: Micros = Micros::from_millis(3);
-const IN_FLIGHT_BYTES_MIN: u64 = 768 << 10;
+const IN_FLIGHT_TIME: Micros = Micros::from_millis(2);
+const IN_FLIGHT_BYTES_MIN: u64 = 512 << 10;
 /// Readers that had to wait are expected back within this time, with their next Fetch.
 const CONTENTION_TIME: Micros = Micros::from_millis(200);
 

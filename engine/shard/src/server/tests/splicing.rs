@@ -182,6 +182,42 @@ fn reads_started_per_iteration_are_bounded() {
 }
 
 #[test]
+fn reads_beside_commits_are_small_and_still_fill_the_fetch() {
+    // The larger batches exceed one read.
+    for batch_bytes in [16_300, 300_000] {
+        let mut host = TestBroker::with(|config| config.memory.reads = 1 << 30);
+        host.create_topic("t", 1, &[]);
+        let large = batch(&[&"x".repeat(batch_bytes)]);
+        for _ in 0..(3 << 20) / batch_bytes {
+            host.produce("t", 1, &large);
+        }
+        host.restart();
+
+        // A commit makes the device busy only if it takes time.
+        let id = host.open(1);
+        produce(&mut host, id, "t", &["a"]);
+        host.advance_ms(20);
+        host.commit();
+        host.advance_ms(20);
+        host.reply(id);
+
+        fetch(&mut host, id, "t", 0, 1, 0);
+        let mut bytes_read = host.segment_bytes_read();
+        while host.step() {
+            let before = core::mem::replace(&mut bytes_read, host.segment_bytes_read());
+            assert!(bytes_read - before < 320 << 10, "a read of {} bytes", bytes_read - before);
+        }
+        host.commit();
+
+        let (error, bytes) = results(&host.reply(id)).remove(0);
+        assert!(error.is_none() && (850 << 10..=1 << 20).contains(&bytes.len()), "{} bytes", bytes.len());
+        for (offset, batch) in (0..).zip(record_batch::batches(&bytes).map(Result::unwrap)) {
+            assert!(batch.has_valid_crc() && batch.base_offset() == offset);
+        }
+    }
+}
+
+#[test]
 fn memory_and_files_are_joined_in_order() {
     let mut host = host(&[]);
     host.create_topic("u", 1, &[]);
