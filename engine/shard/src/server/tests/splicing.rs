@@ -197,8 +197,9 @@ fn reads_beside_commits_are_small_and_still_fill_the_fetch() {
         let id = host.open(1);
         produce(&mut host, id, "t", &["a"]);
         host.advance_ms(20);
-        host.commit();
-        host.advance_ms(20);
+        while host.step() {
+            host.advance_ms(20);
+        }
         host.reply(id);
 
         fetch(&mut host, id, "t", 0, 1, 0);
