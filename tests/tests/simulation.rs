@@ -149,6 +149,7 @@ fn coverage_gaps_are_reported() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn sasl_invariants_hold() {
     let run = |arguments: &[&str]| simulate(&[&["--sasl", "--jobs", "2"], arguments].concat());
     run(&["--seeds", by_tier("1", "3", "100")]);
@@ -158,6 +159,7 @@ fn sasl_invariants_hold() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn cluster_scenarios_pass() {
     for scenario in Scenario::value_variants() {
         let name = scenario.to_possible_value().unwrap();

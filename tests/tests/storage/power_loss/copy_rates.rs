@@ -151,6 +151,7 @@ fn nearly_full_disk_takes_more_than_half_of_its_rate() {
 
 /// After a peak, the copier must read the journal.
 #[test]
+#[ignore = "full tier"]
 fn backlog_of_many_partitions_shrinks_at_two_fifths_of_the_device() {
     let mut broker = Broker::new(250, 8_000, 1 << 40);
     broker.run(200, 4);

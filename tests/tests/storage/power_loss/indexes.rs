@@ -142,6 +142,7 @@ fn corrupt_indexes(disk: &mut FaultDisk, originals: &BTreeMap<String, Vec<u8>>) 
 }
 
 #[test]
+#[ignore = "full tier"]
 fn missing_and_corrupt_indexes_are_rebuilt() {
     let (mut world, target) = world(5, 24_000);
     append(&mut world, target, 300, 2_000);

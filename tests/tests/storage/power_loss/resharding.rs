@@ -88,6 +88,7 @@ fn check_shard_dirs(disk: &FaultDisk, shards: u32) {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn power_loss_during_resharding() {
     let stride = if env_number("CORELOG_SEEDS").is_some() { 1 } else { 31 };
     let step = if stride == 1 { 1 } else { by_tier(23, 5, 1) };
