@@ -51,7 +51,7 @@ fn throttled_client_appears_everywhere_with_its_id_escaped() {
     let mut driver = Driver::new(ClientConfig { client_id: client_id.to_owned(), ..config });
     driver.client_mut().0.track_topic("orders");
     let (leader, _) = driver.until(WAIT_MAX, |client| client.metadata().leader("orders", 0)).unwrap();
-    let at_leader = Cluster { bootstrap: nodes.node(leader).bootstrap(), broker: None };
+    let at_leader = Cluster::external(nodes.node(leader).bootstrap());
     wait_until("the leader has the quota", || !at_leader.run_ok(&words("quota list")).is_empty());
     let (client, now) = driver.client_mut();
     client.produce(now, "orders", Some(0), &record(0, &[0; 10_000]), 0).unwrap();

@@ -1,6 +1,7 @@
 //! Test fixture that runs client commands against a broker.
 
 use super::broker::{Broker, text};
+use corelog_harness::port::ReservedPort;
 use corelog_harness::{report_if_stalled, take_stall_notices};
 use serde_json::Value;
 use std::io::{Read, Write};
@@ -15,6 +16,8 @@ pub(crate) struct Cluster {
     pub(crate) bootstrap: String,
     /// `None` for an external cluster.
     pub(crate) broker: Option<(Broker, tempfile::TempDir)>,
+    /// Keeps other tests from taking the address while the broker is stopped.
+    _port: Option<ReservedPort>,
 }
 
 /// Exit status and output of a command.
@@ -31,18 +34,23 @@ impl Cluster {
 
     pub(crate) fn start_with(more: &[&str]) -> Self {
         match std::env::var("CORELOG_TEST_BOOTSTRAP") {
-            Ok(bootstrap) => Self { bootstrap, broker: None },
+            Ok(bootstrap) => Self::external(bootstrap),
             Err(_) => Self::spawn(more),
         }
     }
 
+    /// Uses brokers that this fixture does not control.
+    pub(crate) fn external(bootstrap: String) -> Self {
+        Self { bootstrap, broker: None, _port: None }
+    }
+
     /// Always starts a child process, for tests that control the broker.
     pub(crate) fn spawn(more: &[&str]) -> Self {
-        let dir = tempfile::tempdir().unwrap();
+        let port = ReservedPort::any();
+        let mut cluster = Self { bootstrap: port.address().to_string(), broker: None, _port: Some(port) };
         let settings = ["--set", "group.initial.rebalance.delay.ms=500", "--set", "offsets.commit.timeout.ms=60000"];
-        let arguments = [&settings, more].concat();
-        let broker = Broker::start_on(2, &dir.path().join("data"), &arguments);
-        Self { bootstrap: broker.address().to_owned(), broker: Some((broker, dir)) }
+        cluster.restart(tempfile::tempdir().unwrap(), &[&settings, more].concat());
+        cluster
     }
 
     /// Kills the broker and returns its directory.

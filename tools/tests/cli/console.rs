@@ -98,7 +98,7 @@ fn options() -> Options {
 }
 
 pub(crate) fn run(bootstrap: &str, line: &str) -> String {
-    let output = Cluster { bootstrap: bootstrap.to_owned(), broker: None }.run(&line.split(' ').collect::<Vec<_>>());
+    let output = Cluster::external(bootstrap.to_owned()).run(&line.split(' ').collect::<Vec<_>>());
     assert_eq!(output.status, 0, "{line}: {}", output.err);
     output.out
 }
@@ -209,8 +209,7 @@ fn records_are_found_by_offset_and_time() {
 fn uncommitted_records_are_marked_or_hidden() {
     let broker = options().set("transaction.state.log.num.partitions", "1").start();
     run(&broker.bootstrap(), "topic create t");
-    let mut producer =
-        crate::transactions::Producer::new(&Cluster { bootstrap: broker.bootstrap(), broker: None }, "t");
+    let mut producer = crate::transactions::Producer::new(&Cluster::external(broker.bootstrap()), "t");
     for (value, is_commit) in [("aborted", false), ("committed", true)] {
         producer.write(value);
         producer.end(is_commit);
@@ -218,7 +217,7 @@ fn uncommitted_records_are_marked_or_hidden() {
     producer.write("open");
 
     // These transactions end beyond the last stable offset.
-    let mut other = crate::transactions::Producer::new(&Cluster { bootstrap: broker.bootstrap(), broker: None }, "t");
+    let mut other = crate::transactions::Producer::new(&Cluster::external(broker.bootstrap()), "t");
     for (value, is_commit) in [("late aborted", false), ("late committed", true)] {
         other.write(value);
         other.end(is_commit);
@@ -326,7 +325,7 @@ fn contents_are_escaped_and_bounded() {
 #[test]
 fn groups_of_every_type_have_members_and_lag() {
     let broker = options().set("share.coordinator.state.topic.num.partitions", "1").start();
-    let cli = Cluster { bootstrap: broker.bootstrap(), broker: None };
+    let cli = Cluster::external(broker.bootstrap());
     let run = |line: &str| run(&cli.bootstrap, line);
     run("topic create t --partitions 2");
     fill(&cli, "t", 2, 5);

@@ -30,7 +30,7 @@ impl Secured {
             .set("offsets.topic.num.partitions", "2")
             .start();
 
-        let cluster = Cluster { bootstrap: broker.bootstrap(), broker: None };
+        let cluster = Cluster::external(broker.bootstrap());
         let secured = Self { broker, cluster, dir: tempfile::tempdir().unwrap() };
         for user in ["admin", "alice"] {
             let jaas = format!("sasl.jaas.config={module} username=\"{user}\" password=\"s3cret-{user}\";");

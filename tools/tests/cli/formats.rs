@@ -37,7 +37,7 @@ fn start_with(dir: &Path, options: Options) -> (Nodes, Cluster) {
     let mut nodes = Nodes::new(3, options);
     (1..=3).for_each(|id| nodes.spawn(id, nodes.options(id).data_dir(&dir.join(format!("node-{id}")))));
     nodes.wait_ready();
-    let cli = Cluster { bootstrap: nodes.bootstrap(), broker: None };
+    let cli = Cluster::external(nodes.bootstrap());
     await_in_sync(&cli);
     (nodes, cli)
 }

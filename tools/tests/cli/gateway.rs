@@ -105,7 +105,7 @@ fn the_commands_of_the_readme_work() {
 fn records_and_metadata() {
     let broker = options().start();
     let gateway = Gateway::of(&broker);
-    let cli = Cluster { bootstrap: broker.bootstrap(), broker: None };
+    let cli = Cluster::external(broker.bootstrap());
     cli.run_ok(&["topic", "create", "t", "--partitions", "3", "--config", "retention.ms=-1"]);
 
     let records =
@@ -622,7 +622,7 @@ fn the_benchmark_counts_acknowledged_records() {
         assert!(input["records"].as_u64().unwrap() >= 10, "{outcome}");
     }
 
-    let cli = Cluster { bootstrap: broker.bootstrap(), broker: None };
+    let cli = Cluster::external(broker.bootstrap());
     let refused = ["bench", "gateway", "--url", &url, "--topic-config", "cleanup.policy=compact"];
     cli.assert_fails(&refused, 1, "records were not acknowledged");
 }

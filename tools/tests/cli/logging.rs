@@ -28,7 +28,7 @@ fn parse(log: &str) -> Vec<Value> {
 fn json_log_records_start_recovery_audit_and_shutdown() {
     let options = small().set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer");
     let mut broker = options.set("super.users", "User:ANONYMOUS").argument("--log-format=json").start();
-    let cli = Cluster { bootstrap: broker.bootstrap(), broker: None };
+    let cli = Cluster::external(broker.bootstrap());
     cli.run_ok(&["topic", "create", "orders"]);
     cli.run_ok_with(&["produce", "orders"], b"first\n");
     cli.run_ok(&["acl", "add", "--principal", "a\"b\nc", "--consumer", "--topic", "orders", "--group", "g"]);
@@ -58,7 +58,7 @@ fn json_log_records_start_recovery_audit_and_shutdown() {
 #[test]
 fn client_text_cannot_start_a_line() {
     let broker = small().set("group.initial.rebalance.delay.ms", "0").start();
-    let cli = Cluster { bootstrap: broker.bootstrap(), broker: None };
+    let cli = Cluster::external(broker.bootstrap());
     cli.run_ok(&["topic", "create", "orders"]);
     cli.run_ok_with(&["produce", "orders"], b"first\n");
     let group = "g\u{2028}\r\nforged";

@@ -483,7 +483,7 @@ fn cluster_log_dirs() {
 fn unreachable_broker_error() {
     let closed = corelog_harness::port::ReservedPort::any();
     let address = closed.address().to_string();
-    let cluster = Cluster { bootstrap: address.clone(), broker: None };
+    let cluster = Cluster::external(address.clone());
     let expected_text = format!(
         "no broker at {address}: connection refused; start one with `corelog start`, or use --bootstrap \
          HOST:PORT\n"
@@ -532,7 +532,7 @@ fn one_reachable_bootstrap_address_suffices() {
 #[test]
 fn non_kafka_listener_error() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let cluster = Cluster { bootstrap: listener.local_addr().unwrap().to_string(), broker: None };
+    let cluster = Cluster::external(listener.local_addr().unwrap().to_string());
     let serving = std::thread::spawn(move || {
         let (mut stream, _) = listener.accept().unwrap();
         let mut request = [0; 64];
@@ -543,7 +543,7 @@ fn non_kafka_listener_error() {
     serving.join().unwrap();
     // Accepts connections but never responds.
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let cluster = Cluster { bootstrap: listener.local_addr().unwrap().to_string(), broker: None };
+    let cluster = Cluster::external(listener.local_addr().unwrap().to_string());
     cluster.assert_fails(&["topic", "list", "--timeout", "0.3"], 1, "no broker");
 }
 

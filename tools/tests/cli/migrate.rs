@@ -86,7 +86,7 @@ fn offsets_mirror_the_source_until_the_cutover() {
 
 /// Returns another handle of a cluster, for use on another thread.
 fn handle(cluster: &Cluster) -> Cluster {
-    Cluster { bootstrap: cluster.bootstrap.clone(), broker: None }
+    Cluster::external(cluster.bootstrap.clone())
 }
 
 #[test]
@@ -276,7 +276,7 @@ fn detects_a_source_that_lost_or_replaced_records() {
 fn survives_failures_of_both_clusters() {
     let mut source = Cluster::spawn(&[]);
     let mut nodes = Nodes::start_with(3, Nodes::small());
-    let target = Cluster { bootstrap: nodes.bootstrap(), broker: None };
+    let target = Cluster::external(nodes.bootstrap());
     source.run_ok(&words("topic create t --partitions 6"));
     let produce_everywhere = |source: &Cluster, lines: &[u8]| {
         (0..6).for_each(|partition| {

@@ -102,7 +102,7 @@ impl Site {
         nodes.spawn(1, options);
         nodes.wait_ready();
 
-        let [near, far] = [near, far].map(|address| Cluster { bootstrap: address.to_string(), broker: None });
+        let [near, far] = [near, far].map(|address| Cluster::external(address.to_string()));
         Self { nodes, near, far }
     }
 }
@@ -399,7 +399,7 @@ fn fail_back_needs_all_nodes_upgraded_long_tier() {
 
     for id in [1, 2] {
         for asked in [1, 2] {
-            let node = Cluster { bootstrap: nodes.address(asked).to_string(), broker: None };
+            let node = Cluster::external(nodes.address(asked).to_string());
             node.assert_fails(&["mirror", "--fail-back", "--idle=10ms", "--from", &west.bootstrap], 1, "0.5 or later");
         }
         produce(&east, "t", 7..8);

@@ -6,7 +6,7 @@ use corelog_harness::cluster::Cluster as Nodes;
 use serde_json::json;
 
 fn client(nodes: &Nodes) -> Cluster {
-    Cluster { bootstrap: nodes.bootstrap(), broker: None }
+    Cluster::external(nodes.bootstrap())
 }
 
 /// Runs a command that must succeed but may print notices.

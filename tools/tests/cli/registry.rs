@@ -73,10 +73,6 @@ fn options() -> Options {
     Nodes::small().argument("--schema-registry=127.0.0.1:0")
 }
 
-fn client(bootstrap: String) -> Cluster {
-    Cluster { bootstrap, broker: None }
-}
-
 fn run(cli: &Cluster, command: &str) -> String {
     run_noisy(cli, &command.split(' ').collect::<Vec<_>>()).out
 }
@@ -86,12 +82,12 @@ fn schemas_survive_a_kill_and_go_with_their_topic() {
     let mut broker = options().start();
     let registry = Registry::of(&broker);
     assert_eq!(registry.get("/subjects"), json!([]));
-    assert_eq!(run(&client(broker.bootstrap()), "topic list"), "");
+    assert_eq!(run(&Cluster::external(broker.bootstrap()), "topic list"), "");
 
     // Its record exceeds the default limit on a batch.
     let large = "\"".repeat(400_000);
     assert_eq!([&large, "small"].map(|doc| registry.register("s", doc, 200)["id"].clone()), [1, 2]);
-    let configs = &client(broker.bootstrap()).json(&["topic", "describe", "_schemas"])[0]["configs"];
+    let configs = &Cluster::external(broker.bootstrap()).json(&["topic", "describe", "_schemas"])[0]["configs"];
     assert_eq!([&configs["cleanup.policy"], &configs["corelog.conditional.produce"]], ["compact", "true"]);
 
     broker.kill();
@@ -99,7 +95,7 @@ fn schemas_survive_a_kill_and_go_with_their_topic() {
     let registry = Registry::of(&broker);
     assert_eq!(registry.get("/schemas/ids/1/schema")["doc"], large);
 
-    run(&client(broker.bootstrap()), "topic delete _schemas --yes");
+    run(&Cluster::external(broker.bootstrap()), "topic delete _schemas --yes");
     assert_eq!(registry.get("/subjects"), json!([]));
     assert_eq!(registry.register("t", "new", 200)["id"], 1);
 }
@@ -115,7 +111,7 @@ fn the_acls_of_the_topic_apply() {
         .set("authorizer.class.name", "org.apache.kafka.metadata.authorizer.StandardAuthorizer")
         .set("super.users", "User:ANONYMOUS")
         .start();
-    let cli = client(broker.bootstrap());
+    let cli = Cluster::external(broker.bootstrap());
     let grants =
         [("owner", "all"), ("writer", "read"), ("writer", "write"), ("reader", "read"), ("describer", "describe")];
     for (user, operation) in grants {
@@ -154,7 +150,7 @@ fn a_migration_keeps_the_ids() {
     source.run_ok_with(&["produce", "_schemas", "--key-separator", "|"], format!("{key}|{value}\n").as_bytes());
 
     let broker = options().start();
-    let target = client(broker.bootstrap());
+    let target = Cluster::external(broker.bootstrap());
     let registry = Registry::of(&broker);
     assert_eq!(registry.get("/subjects"), json!([]));
 
@@ -171,7 +167,7 @@ fn a_migration_keeps_the_ids() {
 #[test]
 fn a_fail_back_replaces_diverged_schemas() {
     let brokers = [options().start(), options().start()];
-    let [east, west] = brokers.each_ref().map(|broker| client(broker.bootstrap()));
+    let [east, west] = brokers.each_ref().map(|broker| Cluster::external(broker.bootstrap()));
     let [former, primary] = brokers.each_ref().map(Registry::of);
     former.register("s", "common", 200);
     run(&west, &format!("mirror --from {} --verify", east.bootstrap));
@@ -204,7 +200,7 @@ fn concurrent_registrations_survive_node_kills() {
         Registry::new(&format!("http://{address}"))
     });
     nodes.wait_ready();
-    let cli = client(nodes.bootstrap());
+    let cli = Cluster::external(nodes.bootstrap());
     await_status(&cli, |status| status["voters"] == json!([1, 2, 3]));
 
     let docs_by_id = Mutex::new(BTreeMap::new());
@@ -276,7 +272,7 @@ fn the_benchmark_removes_its_schemas() {
     let broker = options().start();
     let registry = Registry::of(&broker);
     let command = format!("bench registry --url {} --versions 1500 --warm-up 0 --duration 0.1 --json", registry.url);
-    let outcome: Value = serde_json::from_str(&run(&client(broker.bootstrap()), &command)).unwrap();
+    let outcome: Value = serde_json::from_str(&run(&Cluster::external(broker.bootstrap()), &command)).unwrap();
     assert!(outcome["metrics"]["look-ups/s"].as_f64().unwrap() > 0.0, "{outcome}");
     assert_eq!(registry.get("/subjects?deleted=true"), json!([]));
 }

@@ -13,7 +13,7 @@ const DISTANT_MS: &str = "4102444800000";
 #[test]
 fn options_schedule_replace_and_cancel_records() {
     let broker = Nodes::small().metrics().start();
-    let cli = Cluster { bootstrap: broker.bootstrap(), broker: None };
+    let cli = Cluster::external(broker.bootstrap());
     cli.run_ok(&["topic", "create", "now"]);
     cli.run_ok(&["topic", "create", "later", "--config", "corelog.schedule.target=now"]);
     for (line, options) in [

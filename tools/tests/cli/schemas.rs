@@ -32,7 +32,7 @@ impl Cli {
     }
 
     fn with(broker: &Broker, options: &str) -> Self {
-        Self { cluster: Cluster { bootstrap: broker.bootstrap(), broker: None }, options: options.to_owned() }
+        Self { cluster: Cluster::external(broker.bootstrap()), options: options.to_owned() }
     }
 
     fn run(&self, line: &str, input: &str) -> CommandOutput {

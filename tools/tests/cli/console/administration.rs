@@ -37,7 +37,7 @@ fn any_node_shows_the_disks_and_load_of_all() {
     let partition = leaders.iter().position(|leader| leader == "2").unwrap().to_string();
 
     // Only node 2 gets records.
-    let cli = Cluster { bootstrap: nodes.bootstrap(), broker: None };
+    let cli = Cluster::external(nodes.bootstrap());
     let page = corelog_harness::poll(WAIT_MAX, || {
         cli.run_ok_with(&["produce", "t", "--partition", &partition], &[b'x'; 1_000]);
         Some(get(console, "/"))
@@ -73,7 +73,7 @@ fn the_broker_withholds_its_load_without_describe() {
 #[test]
 fn acls_users_and_quotas_are_listed() {
     let broker = options().set("authorizer.class.name", AUTHORIZER).set("super.users", "User:ANONYMOUS").start();
-    let cli = Cluster { bootstrap: broker.bootstrap(), broker: None };
+    let cli = Cluster::external(broker.bootstrap());
     let files = Certificates::new(&["broker"]);
     let password = files.write("password", "p");
     cli.run_ok(&["user", "create", ATTACK, "--mechanism", "SCRAM-SHA-512", "--password-file", &password]);

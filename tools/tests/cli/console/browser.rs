@@ -240,7 +240,7 @@ fn scans_advance_without_scripts_and_tables_are_sorted() {
         .set("authorizer.class.name", AUTHORIZER)
         .set("super.users", "User:ANONYMOUS")
         .start();
-    let cli = Cluster { bootstrap: broker.bootstrap(), broker: None };
+    let cli = Cluster::external(broker.bootstrap());
     let order =
         |number| format!(r#"{{"order":{number},"customer":"Zoë","items":[{{"sku":"A-17","count":2}}],"paid":true}}"#);
     run(&cli.bootstrap, "topic create orders --partitions 3");
@@ -306,7 +306,7 @@ fn scans_advance_without_scripts_and_tables_are_sorted() {
 #[ignore = "full tier"]
 fn clients_are_sorted_and_filtered_and_groups_have_a_time_lag() {
     let broker = options().set("auto.create.topics.enable", "false").start();
-    let cli = Cluster { bootstrap: broker.bootstrap(), broker: None };
+    let cli = Cluster::external(broker.bootstrap());
     run(&cli.bootstrap, "topic create orders --partitions 2");
     run(&cli.bootstrap, "quota set client-id:nightly-import producer_byte_rate=10");
     let now_ms = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;

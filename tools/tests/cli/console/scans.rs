@@ -23,8 +23,7 @@ pub(super) fn tail(broker: &Broker, url: &str) -> Page {
 /// Writes lines of the form `KEY=VALUE`. `options` start with the topic.
 fn write(broker: &Broker, options: &str, lines: &str) {
     let line = format!("produce {options} -k =");
-    Cluster { bootstrap: broker.bootstrap(), broker: None }
-        .run_ok_with(&crate::cluster::words(&line), lines.as_bytes());
+    Cluster::external(broker.bootstrap()).run_ok_with(&crate::cluster::words(&line), lines.as_bytes());
 }
 
 #[test]
