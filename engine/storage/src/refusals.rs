@@ -9,6 +9,7 @@
 //!
 //! A new leader does not know which batches have failed at its predecessor, and librdkafka can send their successors first
 //! (`findings/librdkafka-gap-after-leader-change.sh`). So a batch that is missing just after a leader change counts as refused.
+//! A move between shards is a leader change too, also with a single replica.
 
 use alloc::collections::BTreeMap;
 
@@ -188,7 +189,7 @@ impl Refusals {
         log: &PartitionLog,
         batch: ProducerBatch,
     ) -> Result<(), AppendError> {
-        if batch.base_sequence == 0 || !log.is_replicated || now >= self.leader_change_until {
+        if batch.base_sequence == 0 || !may_have_predecessor(log) || now >= self.leader_change_until {
             return Ok(());
         }
         let [key, _] = Key::both(log, batch.producer_id);
@@ -284,6 +285,11 @@ impl Refusals {
     }
 }
 
+/// Returns whether another node or shard may have led the partition, and refused batches.
+fn may_have_predecessor(log: &PartitionLog) -> bool {
+    log.is_replicated || log.is_taken_over
+}
+
 /// Returns whether a producer has written fewer batches in the current leader epoch than it can have in flight.
 fn spans_leader_change(log: &PartitionLog, producer_id: i64) -> bool {
     let Some(oldest) = log.producers.get(producer_id).and_then(|producer| producer.batches.front()) else {
@@ -291,7 +297,7 @@ fn spans_leader_change(log: &PartitionLog, producer_id: i64) -> bool {
     };
     let epochs = log.all_epochs();
     let current = epochs.starts().last().filter(|start| start.epoch == log.leader_epoch());
-    log.is_replicated && current.is_none_or(|start| oldest.base_offset < start.start_offset)
+    may_have_predecessor(log) && current.is_none_or(|start| oldest.base_offset < start.start_offset)
 }
 
 #[cfg(test)]

@@ -312,7 +312,7 @@ impl LogStore {
         self.partitions[id].set_leader_epoch(leader_epoch);
     }
 
-    /// Notes that this node has become the leader of a partition, to whose previous leader batches may still be in flight.
+    /// Notes that this shard has become the leader of a partition, to whose previous leader batches may still be in flight.
     pub fn handle_leader_change(&mut self, now: Instant) {
         self.refusals.handle_leader_change(now);
     }
@@ -1002,6 +1002,7 @@ impl LogStore {
 
         let log = &mut self.partitions[id];
         log.is_arriving = true;
+        log.is_taken_over = true;
         log.log_dir = released.log_dir;
         log.appended_ms = now.wall_ms;
         // The files must be removed if the topic is deleted, but a checkpoint must not have this log yet.

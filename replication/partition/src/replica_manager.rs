@@ -1146,6 +1146,7 @@ impl Replicas {
         // The event of the truncation then gives the replica its role.
         if exists {
             cx.actions.push(Action::Mark(Mark::LogTakenOver));
+            cx.logs.handle_leader_change(cx.now.monotonic);
             self.insert(cx, id);
             self.set_held(cx, key, true);
         }

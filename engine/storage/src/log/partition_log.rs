@@ -95,6 +95,8 @@ pub struct PartitionLog {
     pub(crate) retention_floor: Offset,
     /// Whether appends are reported in [`crate::LogEvents::appended`].
     pub(crate) is_replicated: bool,
+    /// Whether the log came from another shard since this node started.
+    pub(crate) is_taken_over: bool,
     /// A lower bound on the high watermark that survives a restart.
     pub(crate) high_watermark_hint: Offset,
     /// Whether the hint waits for its journal entry.
@@ -419,6 +421,7 @@ impl PartitionLog {
             replicated_end: Offset::MAX,
             retention_floor: Offset(0),
             is_replicated: false,
+            is_taken_over: false,
             high_watermark_hint: Offset(0),
             is_high_watermark_queued: false,
             tracked_ordinal: 0,

@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 use corelog_base::types::{ConnectionId, Offset};
 use corelog_metadata::ids::{BrokerId, PartitionIndex};
-use corelog_metadata::{MetadataRecord, PartitionAssignment};
+use corelog_metadata::{MetadataRecord, PartitionAssignment, ShardMove};
 use corelog_storage::Durability;
 use corelog_wire::api::api_versions::ApiVersionsRequest;
 use corelog_wire::api::fetch::{FetchPartition, FetchRequest, FetchResponse, FetchTopic};
@@ -497,6 +497,34 @@ fn successors_of_a_refused_batch_get_no_sequence_error() {
         assert_eq!(produce_sequence(&mut host, id, sequence, 1), ErrorCode::NONE);
     }
     assert_eq!(produce_sequence(&mut host, id, 5, 1), ErrorCode::OUT_OF_ORDER_SEQUENCE_NUMBER, "a real gap");
+}
+
+#[test]
+fn batch_is_not_overtaken_after_a_move_between_shards() {
+    // The producer is unknown in the first case. In both, the batch at `written` has failed at the previous shard.
+    for written in [0, 1] {
+        let mut host = TestBroker::with_shards(2, |_| {});
+        let topic_id = host.create_topic("t", 1, &[]);
+        let id = host.open(1);
+        for sequence in 0..written {
+            assert_eq!(produce_sequence(&mut host, id, sequence, 1), ErrorCode::NONE);
+        }
+
+        let partition = PartitionIndex(0);
+        let leader_epoch = host.image().partition(topic_id, partition).unwrap().leader_epoch;
+        let shard = (0..2).find(|shard| host.logs_of(*shard).iter().count() == 0).unwrap();
+        let moves = vec![ShardMove { topic_id, partition, leader_epoch, shard }];
+        host.propose(&[MetadataRecord::MoveToShards { broker_id: BrokerId(NODE_ID), moves }]);
+        for _ in 0..30 {
+            host.advance_ms(100);
+            host.commit();
+        }
+        assert_eq!(host.logs_of(shard).iter().count(), 1, "the log has moved");
+
+        assert_eq!(produce_sequence(&mut host, id, written + 1, 1), ErrorCode::NOT_ENOUGH_REPLICAS);
+        assert_eq!(produce_sequence(&mut host, id, written, 1), ErrorCode::NONE);
+        assert_eq!(produce_sequence(&mut host, id, written + 1, 1), ErrorCode::NONE);
+    }
 }
 
 #[test]
