@@ -199,7 +199,7 @@ pub(crate) struct PerPartition<R> {
 
 impl<R> PerPartition<R> {
     /// Creates an empty collection with the given capacities. `mark_missing` sets the result of a partition that its
-    /// shard omitted because the topic was deleted.
+    /// shard omitted because another shard now owns it.
     pub(crate) fn new(is_subrequest: bool, topics: usize, partitions: usize, mark_missing: fn(&mut R)) -> Self {
         let partitions = ShardResults::new(is_subrequest, partitions);
         Self { topics: Vec::with_capacity(topics), partitions, mark_missing }

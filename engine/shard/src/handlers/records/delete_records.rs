@@ -180,7 +180,7 @@ impl TryComplete<Interrupted> for DelayedDeleteRecords {
 
 fn mark_missing(deletion: &mut Deletion) {
     if let Deletion::Done(result) = deletion {
-        result.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+        result.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
     }
 }
 
@@ -209,8 +209,10 @@ impl Deletion {
             Self::Done(result) => return Some(result),
             Self::Pending { index, id, offset } => (index, id, offset),
         };
+
+        // The replica has moved to another shard or broker. If its topic was deleted instead, the retry finds that out.
         if !cx.partitions.exists(id) {
-            return Some(result(index, Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION)));
+            return Some(result(index, Err(ErrorCode::NOT_LEADER_OR_FOLLOWER)));
         }
 
         match cx.partitions.replica(id).low_watermark() {

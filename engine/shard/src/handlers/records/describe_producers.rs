@@ -102,7 +102,7 @@ impl PartitionProducers {
 }
 
 fn mark_missing(result: &mut PartitionProducers) {
-    result.outcome = Err(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION);
+    result.outcome = Err(ErrorCode::NOT_LEADER_OR_FOLLOWER);
 }
 
 fn respond(to: ReplyTo, results: &ByTopic<PartitionProducers>) -> HandlerResult {

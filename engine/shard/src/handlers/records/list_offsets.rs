@@ -329,7 +329,7 @@ impl TryComplete<Expired> for DelayedListOffsets {
 }
 
 fn mark_missing(result: &mut ListOffsetsPartitionResponse) {
-    result.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+    result.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
 }
 
 impl TryComplete<Gathered<Self>> for DelayedListOffsets {

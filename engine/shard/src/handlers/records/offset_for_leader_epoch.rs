@@ -50,7 +50,7 @@ pub(crate) fn handle(
 }
 
 fn mark_missing(result: &mut EpochEndOffset) {
-    result.error_code = ErrorCode::UNKNOWN_TOPIC_OR_PARTITION;
+    result.error_code = ErrorCode::NOT_LEADER_OR_FOLLOWER;
 }
 
 fn respond(to: ReplyTo, results: &ByTopic<EpochEndOffset>) -> HandlerResult {

@@ -186,7 +186,7 @@ fn timeout_and_partition_removal() {
     send(&mut host, id, 2, &[("t", 0, 7)]);
     host.lose_partition(TopicId([1; 16]), 0);
     host.commit();
-    assert_eq!(responses(&mut host, id, 2), [(ErrorCode::UNKNOWN_TOPIC_OR_PARTITION, -1)]);
+    assert_eq!(responses(&mut host, id, 2), [(ErrorCode::NOT_LEADER_OR_FOLLOWER, -1)]);
     assert!(host.server().is_idle());
 }
 
