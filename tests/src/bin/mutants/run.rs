@@ -49,9 +49,10 @@ impl Simulator {
     }
 
     /// Returns a violation that mutant `number` causes, with its recorded seed or else with one of the first `seeds`.
+    /// If that seed also fails without the mutant, it is reported, and the mutant counts as not caught.
     ///
     /// # Errors
-    /// The simulator could not be run, or that seed also fails without the mutant.
+    /// The simulator could not be run.
     fn catch(&self, number: usize, mutant: &Mutant, recorded: &Seeds, seeds: u64) -> Result<Option<Violation>, String> {
         let plans = mutant.plans();
         let mut found = None;
@@ -66,7 +67,8 @@ impl Simulator {
         let passed = || self.passed.lock().expect("no thread has panicked");
         if !passed().contains(&(plans, found.seed)) {
             if let Some(Violation { seed, message }) = self.run(0, plans, found.seed, 1)? {
-                return Err(format!("baseline {plans:?} failed at seed {seed}: {message}"));
+                eprintln!("baseline {plans:?} failed at seed {seed}: {message}");
+                return Ok(None);
             }
             passed().insert((plans, found.seed));
         }

@@ -50,7 +50,8 @@ const OTHER_CRATES: [&str; 11] = [
 ];
 
 /// The inputs of the build besides the manifests and the `src` directories of those crates.
-const OTHER_PATHS: [&str; 5] = ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo", "perf/workloads"];
+const OTHER_PATHS: [&str; 6] =
+    ["Cargo.toml", "Cargo.lock", "rust-toolchain.toml", ".cargo", "perf/templates", "perf/workloads"];
 
 /// Source of the module with the switches.
 const SWITCHES: &str = "\
