@@ -83,7 +83,9 @@ impl Plan {
         plan.nodes = vec![NodePlan { disk_rates: vec![volume], ..NodePlan::single(config, SHARDS, ("", 1)) }];
         plan.topics = vec![TopicSpec { partitions: 100, configs: Vec::new(), ..plan.topics[0].clone() }];
         plan.request_timeout = LONG_TIMEOUT;
-        plan.length = Duration::from_secs(15);
+
+        // The bound is for any 30 s. Those include the search for the limit on operations, which can take over 10 s.
+        plan.length = Duration::from_secs(32);
 
         // Keys spread each request over the shards. The producers offer about 1.5 times the throughput of the volume.
         let producer = ProducerPlan {

@@ -533,7 +533,9 @@ impl World {
             {
                 self.history.fail(format!("the scrubber of node {node} reported an intact file"));
             }
-            if self.history.is_cluster {
+
+            // A node that is not ready has no clients, and may not have applied the metadata of its remote logs.
+            if self.history.is_cluster || !process.is_ready {
                 continue;
             }
             for partition in logs.iter() {
