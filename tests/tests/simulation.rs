@@ -127,6 +127,13 @@ fn latency_is_bounded_without_faults() {
     check_seeds(&["--fault-free", "--cluster"], 1, by_tier(2, 4, 200));
 }
 
+/// The active controller leaves the quorum during a planned move.
+#[test]
+#[ignore = "full tier"]
+fn drain_ends_with_its_controller() {
+    check_seeds(&["--fault-free", "--cluster"], 181, 1);
+}
+
 #[test]
 fn latency_bound_detects_a_stall() {
     let mut plan = Plan::steady(1).fault_free().without(&BTreeSet::new(), Some(Duration::from_secs(4)));

@@ -35,6 +35,15 @@ impl Drain {
         self.step = step;
         self.completed = 0;
     }
+
+    fn begin_apply(&mut self, cx: &mut Context<'_>, shards: &mut Shards, id: DrainId, offset: u64) {
+        self.until = cx.now + CHANGE_TIMEOUT;
+        self.begin_step(cx, shards, id, DrainStep::Apply { offset });
+    }
+
+    fn is_applying(&self) -> bool {
+        matches!(self.step, DrainStep::Apply { .. })
+    }
 }
 
 #[derive(Default)]
@@ -61,9 +70,10 @@ impl LocalDrains {
     }
 
     pub(super) fn handle_end(&mut self, cx: &mut Context<'_>, shards: &mut Shards, id: DrainId, offset: u64) {
-        if let Some(drain) = self.drains.get_mut(&id) {
-            drain.until = cx.now + CHANGE_TIMEOUT;
-            drain.begin_step(cx, shards, id, DrainStep::Apply { offset });
+        if let Some(drain) = self.drains.get_mut(&id)
+            && !drain.is_applying()
+        {
+            drain.begin_apply(cx, shards, id, offset);
         }
     }
 
@@ -79,8 +89,14 @@ impl LocalDrains {
     pub(super) fn poll(&mut self, cx: &mut Context<'_>, shards: &mut Shards, is_isolated: bool) {
         let mut is_moving = false;
         self.drains.retain(|&id, drain| {
+            // A deposed controller sends no `EndDrain`. If it has proposed the change, that precedes the entries of its successor.
+            if cx.log.quorum.last_term() > id.term && !drain.is_applying() {
+                let offset = cx.log.quorum.last();
+                drain.begin_apply(cx, shards, id, offset.0);
+            }
+
             let is_complete = drain.completed == shards.states().len();
-            let is_applied = is_complete && matches!(drain.step, DrainStep::Apply { .. });
+            let is_applied = is_complete && drain.is_applying();
             if is_applied || is_isolated || cx.now >= drain.until {
                 drain.begin_step(cx, shards, id, DrainStep::Resume);
                 return false;
@@ -94,7 +110,7 @@ impl LocalDrains {
                     cx.send(route, PeerMessage::Drained { id });
                 }
             }
-            is_moving |= matches!(drain.step, DrainStep::Apply { .. });
+            is_moving |= drain.is_applying();
             true
         });
     }
