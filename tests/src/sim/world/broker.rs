@@ -133,7 +133,8 @@ impl World {
         machine.process = Some(process);
         // A faulty disk may have failed the write of the clean shutdown marker.
         let is_healthy = self.plan.disk == DiskPlan::Healthy && (!self.plan.is_cluster() || machine.full_until == 0);
-        if !report.was_clean && last_shutdown == ShutdownKind::Stopped && is_healthy {
+        // Recovery finds a loss again if the node was stopped before its repair.
+        if !report.was_clean && !report.needs_repair && last_shutdown == ShutdownKind::Stopped && is_healthy {
             self.history.fail("recovery did not detect a clean shutdown".to_owned());
         }
         for (level, line) in report.lines {
