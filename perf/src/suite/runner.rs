@@ -331,7 +331,8 @@ impl<'a> Runner<'a> {
                     client.process.signal(Signal::SIGKILL);
                     continue;
                 }
-                client.process.signal(Signal::SIGINT);
+                // The background jobs of a shell script ignore SIGINT, and so do their children.
+                client.process.signal(Signal::SIGTERM);
                 client.is_interrupted = true;
             }
             if let Some(outcome) = self.finish(client).map_err(|error| step.annotate(error))? {

@@ -156,6 +156,27 @@ rows:
 }
 
 #[test]
+fn suite_ends_a_measured_load_although_sigint_is_ignored() {
+    const SUITE: &str = r#"
+variables: { memory: 256M }
+rows:
+  - { name: r, steps: [measure background bench produce --rate 100 --warm-up 0 --duration 120 --keep, await-records 200] }
+"#;
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::write(dir.path().join("s.yaml"), SUITE).unwrap();
+
+    // A shell starts its background jobs in that way.
+    let script = r#""$0" bench compare --new "$0 corelog.journal.file.bytes=8388608" "$@" & wait $!"#;
+    let mut shell = std::process::Command::new("sh");
+    shell.current_dir(&dir).args(["-c", script, env!("CARGO_BIN_EXE_corelog")]);
+    shell.args(["--pairs=1", "--suite=s.yaml", "--dir=data", "--save=runs"]);
+    assert_exits(&shell.output().unwrap(), 0, "");
+
+    let runs = corelog_perf::run::read(&[dir.path().join("runs/new.json")]).unwrap();
+    assert!(runs[0].outcome.seconds < 120.0, "the load ran to its end");
+}
+
+#[test]
 fn unwritable_report_fails_early() {
     let dir = tempfile::tempdir().unwrap();
     let result = compare(dir.path(), "no/such/broker", &["--report", "/no/such/report.html"]);
