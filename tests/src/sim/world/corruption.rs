@@ -105,6 +105,16 @@ impl World {
         batches_of(&bytes).iter().any(|other| other.as_bytes() == batch.as_bytes())
     }
 
+    /// Returns whether a segment of `node` still has the damage that was injected into it.
+    pub(super) fn has_injected_corruption(&self, node: usize) -> bool {
+        let was_damaged = |path| self.history.corrupt_segments.contains(&(BrokerId(node as i32), path));
+
+        self.target_topics().iter().filter_map(|name| self.target_log(node, name)).any(|log| {
+            let mut damaged = log.segments().iter().filter(|it| was_damaged(log.segment_path(it.base_offset)));
+            damaged.any(|it| !is_intact(log, it, &self.segment_bytes(node, log, it)))
+        })
+    }
+
     /// Describes an injected corruption that the scrubber should have had repaired.
     pub(super) fn unrepaired_replica(&self) -> Option<String> {
         let image = &self.history.metadata;

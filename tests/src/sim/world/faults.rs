@@ -242,7 +242,9 @@ impl World {
         if !changing.is_empty() {
             self.history.fail(format!("disk operations in flight after shutdown: {changing:?}"));
         }
-        if self.plan.disk != DiskPlan::SilentCorruption {
+
+        // A shutdown does not wait for a repair (seed 740 of a cluster).
+        if self.plan.disk != DiskPlan::SilentCorruption && !self.has_injected_corruption(node) {
             let disk = self.nodes[node].backlogs.complete_files(disk);
             indexes::check(&disk);
             let may_truncate = self.plan.is_cluster() || self.plan.scenario == Some(Scenario::FailBack);
