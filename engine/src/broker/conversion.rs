@@ -413,12 +413,16 @@ pub fn export(
         let plan = match stored {
             Some(plan) => plan,
             None => {
+                // Reading the node changes its shard count and copies its backlog, which a blocked export must not do.
+                let host = &mut HostDisk::new(&directories);
+                let findings = CorelogNode::dry_run(host, &config, &directories, start.clone(), options.version)?;
+                report(&findings);
+                findings.into_changes()?;
+
                 let mut disk = open_disk(&config)
                     .map_err(|error| Error::Blocked(vec![format!("{}: {error}", config.log_dirs.data_dir)]))?;
                 let node = CorelogNode::read(&mut disk, &config, &directories, start, options.version)?;
-                let findings = node.check(files)?;
-                report(&findings);
-                findings.into_changes()?;
+                node.check(files)?.into_changes()?;
                 node.plan(files, agreement)?
             }
         };

@@ -63,6 +63,22 @@ fn a_dry_run_of_the_export_changes_nothing() {
 }
 
 #[test]
+fn a_blocked_export_keeps_the_shards() {
+    let root = new_work_dir();
+    let data = root.path().join("data");
+    Options::new().cores(2).set("node.id", "1").set("log.dirs", data.to_str().unwrap()).start().kill();
+
+    let config = root.path().join("without-controller.properties");
+    let settings = format!("node.id=1\nlisteners=PLAINTEXT://127.0.0.1:0\nlog.dirs={}", data.display());
+    fs::write(&config, settings).unwrap();
+    let output = Command::new(binary()).args(["export", "--to-kafka", "--config"]).arg(&config).output().unwrap();
+
+    let stdout = String::from_utf8_lossy(&output.stdout);
+    assert!(!output.status.success() && stdout.contains("controller.listener.names"), "{output:?}");
+    assert!(data.join("shard-1").is_dir());
+}
+
+#[test]
 fn another_user_cannot_export() {
     let root = new_work_dir();
     let data = root.path().join("data");
