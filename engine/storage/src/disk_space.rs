@@ -75,7 +75,8 @@ impl DiskSpace {
 
         self.is_reported = true;
         let message = format!(
-            "the data directory's file system is full ({} MiB reserved): rejecting produce requests until space is freed",
+            "the data directory's file system is full (each shard reserves {} MiB, and room for its write-back): \
+             rejecting produce requests until space is freed",
             self.reserve_bytes >> 20
         );
         actions.push(Action::Log { level: LogLevel::Error, message });

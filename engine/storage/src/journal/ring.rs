@@ -463,6 +463,14 @@ impl Ring {
         if self.out_of_space {
             self.out_of_space = false;
             self.prepare_retry_at = now + PREPARE_RETRY;
+
+            // On ext4, a failed allocation keeps all the space that it got, which write-back needs.
+            if self.geometry.kind == JournalKind::Shard
+                && !self.is_preparing()
+                && let Some((slot, file)) = self.unprepared_file()
+            {
+                self.retire(slot, file, checkpoint_generation, ids, actions);
+            }
         }
 
         if !self.awaits_files() {
@@ -576,8 +584,8 @@ impl Ring {
         actions.push(Action::Io { op, steps: steps.into() });
     }
 
-    /// Returns a file whose loss does not block producers: an unprepared one, or else a free one.
-    fn unused_file(&self) -> Option<(u32, FileId)> {
+    /// Returns a file that takes disk space, but is neither ready nor in use.
+    fn unprepared_file(&self) -> Option<(u32, FileId)> {
         for (slot, state) in (0u32..).zip(&self.slots) {
             // After an accepted loss, the chain may continue from a truncated file.
             if let Slot::Unprepared(file) = state
@@ -585,6 +593,14 @@ impl Ring {
             {
                 return Some((slot, *file));
             }
+        }
+        None
+    }
+
+    /// Returns a file whose loss does not block producers: an unprepared one, or else a free one.
+    fn unused_file(&self) -> Option<(u32, FileId)> {
+        if let Some(unprepared) = self.unprepared_file() {
+            return Some(unprepared);
         }
 
         // Producers need the next file and the reserve.

@@ -167,6 +167,27 @@ fn failed_retirement_is_retried() {
 }
 
 #[test]
+fn failed_regrowth_returns_the_space_that_it_got() {
+    let mut world = world(7);
+    produce(&mut world, LARGE_BATCH, &mut |_, _| {});
+    wait_for_shrinking(&mut world, &mut |_, _| {});
+
+    // This is how ext4 leaves a file whose allocation has failed.
+    let retired = journal_files(&world.node.disk).1.into_iter().min().unwrap();
+    world.node.disk.corrupt(&retired, |bytes| bytes.resize(2 * BLOCK, 0));
+    world.node.disk.inject(Fault { on: StepKind::Allocate, path: retired, skip: 0, times: u32::MAX, errno: ENOSPC });
+
+    let target = world.random_partition().unwrap();
+    let connection = world.node.connect();
+    let batch = world.model.batch(LARGE_BATCH, None);
+    let _blocked = world.model.produce(&mut world.node, connection, target, batch, None);
+    world.run_until_idle(&mut |disk, model| {
+        model.clone().restart(disk.restart(1), Shutdown::PowerCut);
+    });
+    assert_eq!(allocated(&world), FILES_MAX, "{:?}", world.node.messages);
+}
+
+#[test]
 fn lost_files_and_checkpoints_are_still_detected() {
     let mut world = world(6);
     produce(&mut world, LARGE_BATCH, &mut |_, _| {});
