@@ -448,6 +448,12 @@ impl LogStore {
         self.write_back.is_out_of_space()
     }
 
+    /// Like [`Self::is_out_of_space`], but false while an operation is in flight after which write-back may succeed.
+    pub fn awaits_space(&self) -> bool {
+        let is_writing = self.write_back.is_writing() || self.journal.is_writing() || self.removals.in_flight() > 0;
+        self.is_out_of_space() && !is_writing
+    }
+
     /// Returns whether a produce request of `bytes` can be processed now; otherwise the caller applies back-pressure. A
     /// full disk does not block: the append fails instead.
     #[inline]

@@ -160,6 +160,11 @@ impl WriteBack {
         self.writer.tail.is_out_of_space || self.writer.backlog.is_out_of_space
     }
 
+    /// Returns whether an operation on a segment or a checkpoint is in flight.
+    pub(crate) fn is_writing(&self) -> bool {
+        self.writer.is_writing() || self.checkpointer.is_writing()
+    }
+
     pub(crate) fn set_backlog_limit(&mut self, bytes: u64) {
         self.backlog_limits.bytes_max = bytes;
     }

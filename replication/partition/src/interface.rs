@@ -370,8 +370,8 @@ impl Partitions<'_> {
         self.logs.is_stopped()
     }
 
-    /// Returns whether the last write-back failed for lack of disk space.
-    pub fn is_out_of_space(&self) -> bool {
-        self.logs.is_out_of_space()
+    /// See [`LogStore::awaits_space`].
+    pub fn awaits_space(&self) -> bool {
+        self.logs.awaits_space()
     }
 }

@@ -163,7 +163,7 @@ impl Shutdown {
     fn poll_writing_back(&mut self, cx: &mut Context<'_>, since: Instant) {
         if cx.partitions.is_stopped() {
             self.phase = ShutdownPhase::OthersWritingBack;
-        } else if cx.partitions.is_out_of_space() && cx.now.monotonic >= since + DISK_FULL_TIMEOUT {
+        } else if cx.partitions.awaits_space() && cx.now.monotonic >= since + DISK_FULL_TIMEOUT {
             self.phase = ShutdownPhase::Done;
             let message = "stopped without writing everything back: the disk is full or writes keep failing (see \
                 earlier messages); the remaining records will be recovered from the journal at the next startup";

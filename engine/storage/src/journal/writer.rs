@@ -455,6 +455,11 @@ impl Journal {
         self.open.is_none() && self.sealed.is_empty() && self.writes.is_empty() && self.syncing.is_none()
     }
 
+    /// Returns whether a write or a sync is in flight.
+    pub(crate) fn is_writing(&self) -> bool {
+        !self.writes.is_empty() || self.syncing.is_some()
+    }
+
     /// Returns the progress of the group commit.
     #[inline]
     pub fn commit_phase(&self) -> CommitPhase {

@@ -203,6 +203,10 @@ impl SegmentWriter {
         self.syncing.is_some()
     }
 
+    pub(super) fn is_writing(&self) -> bool {
+        !self.running.is_empty() || self.is_syncing()
+    }
+
     pub(super) fn owns(&self, op: OpId) -> bool {
         self.running.contains_key(&op) || self.syncing.as_ref().is_some_and(|(syncing, _)| *syncing == op)
     }

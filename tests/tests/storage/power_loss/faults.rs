@@ -322,6 +322,25 @@ fn shutdown_on_full_disk_terminates() {
 }
 
 #[test]
+fn shutdown_waits_for_a_slow_retry_on_a_disk_that_was_full() {
+    let mut world = without_space(false);
+    world.node.disk.heal();
+    world.node.stop();
+
+    // No operation completes meanwhile.
+    for _ in 0..20 {
+        world.node.advance_time_us(500_000);
+    }
+    assert_eq!(world.node.fatal, None);
+
+    for _ in 0..20 {
+        world.node.run_until_idle();
+        world.node.advance_time_us(500_000);
+    }
+    assert!(world.node.has_stopped(), "{:?}", world.node.fatal);
+}
+
+#[test]
 fn shutdown_without_file_descriptors_terminates() {
     const EMFILE: i32 = 24;
     let mut world = World::new(config(JOURNAL_FILE, JOURNAL_FILE * 16), 7, 14_000);
