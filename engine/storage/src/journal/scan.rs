@@ -874,8 +874,25 @@ impl Scanner<'_> {
         Corruption { path, bytes, sequences: at.sequence..end, lost: Vec::new(), complete, reason }
     }
 
-    /// Finds the first commit after a gap whose predecessors had all been durable.
-    fn resume_point(&mut self, at: &Cursor, mark: DurabilityMark) -> Result<Option<Cursor>, OpenError> {
+    /// Finds the first commit after a gap, which may span incarnations. `mark` is that of the cursor's incarnation.
+    fn resume_point(&mut self, at: &Cursor, mut mark: DurabilityMark) -> Result<Option<Cursor>, OpenError> {
+        let mut from = *at;
+        loop {
+            if let Some(next) = self.resume_point_within(&from, mark)? {
+                return Ok(Some(next));
+            }
+            let Some(successor) = mark.successor else { break };
+            from.incarnation = successor;
+            from.sequence = mark.sequence + 1;
+            mark = self.mark(&from)?;
+        }
+
+        let mut files = self.recovered.uses.range(at.ordinal + 1..).map(|(_, used)| used.start());
+        Ok(files.find(|next| next.incarnation > at.incarnation))
+    }
+
+    /// Finds the first commit after the cursor whose predecessors had all been durable according to `mark`.
+    fn resume_point_within(&mut self, at: &Cursor, mark: DurabilityMark) -> Result<Option<Cursor>, OpenError> {
         let wanted = at.sequence..=mark.sequence + 1;
         let is_after = |seen: &&LocatedHeader| {
             let header = &seen.header;
@@ -893,9 +910,8 @@ impl Scanner<'_> {
 
         // The start of a later file is the alternative, even if its first commit is corrupt.
         let files = self.recovered.uses.range(at.ordinal + 1..).map(|(_, used)| used.start());
-        let files: Vec<Cursor> = files.filter(|next| next.incarnation >= at.incarnation).collect();
-        let by_file = files.iter().filter(|next| wanted.contains(&next.sequence)).min_by_key(|next| next.sequence);
-        let by_file = by_file.or_else(|| files.iter().find(|next| next.incarnation > at.incarnation)).copied();
+        let files = files.filter(|next| next.incarnation >= at.incarnation && wanted.contains(&next.sequence));
+        let by_file = files.min_by_key(|next| next.sequence);
 
         for LocatedHeader { slot, offset, header } in seen {
             if by_file.is_some_and(|file| file.sequence < header.sequence) {

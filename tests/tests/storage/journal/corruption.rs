@@ -3,12 +3,12 @@
 use corelog_base::ids::Ids;
 use corelog_base::io::{EIO, ENOSPC};
 use corelog_base::types::{Instant, LeaderEpoch, Offset};
-use corelog_storage::journal::format::CommitHeader;
+use corelog_storage::journal::format::{CommitHeader, FileHeader};
 use corelog_storage::journal::inspect::{Part, inspect};
 use corelog_storage::journal::{Durability, Files, Journal, OpenError};
 use corelog_tests::sim::disk::{Fault, FaultDisk, StepKind};
 
-use crate::journal::world::{BLOCK, FILE_LEN, ModelEntry, World, geometry, scan};
+use crate::journal::world::{BLOCK, FILE_LEN, ModelEntry, World, geometry, scan, seeds};
 
 /// Builds a closed journal of three files whose entries are all acknowledged and not yet checkpointed.
 fn populated_journal(seed: u64) -> World {
@@ -196,6 +196,53 @@ fn corrupt_file_header_loses_no_entries() {
         let mut actions = Vec::new();
         journal.close_if_idle(Instant(1 << 40), 0, &mut ids, &mut actions);
         assert_eq!(scan(&mut disk.restart(1), 1).unwrap().entries, world.appended, "{path}");
+    }
+}
+
+/// Without the header of the first needed file, the scan starts in a released one, which may be several incarnations older.
+#[test]
+fn corrupt_file_header_after_recycled_files_loses_no_entries() {
+    for seed in 0..seeds(10) {
+        let mut world = populated_journal(seed);
+        for incarnation in 2..6 {
+            world = World::start(world.disk.restart(seed), world.first_ordinal, incarnation, seed + incarnation)
+                .unwrap_or_else(|failed| panic!("{}", failed.error));
+            world.run(8, &mut |_| ());
+            world.run_until_idle();
+            world.release();
+
+            // A later file has a header, and its closing commit marks everything as durable.
+            world.journal.roll_file();
+            world.append(Durability::Fsync, 100);
+            world.run_until_idle();
+            world.now_us += 1_000_000;
+            world.close_if_idle();
+            world.run_until_idle();
+
+            let header_of = |path: String| Some((FileHeader::decode(&world.disk.bytes(&path)?).ok()?.ordinal, path));
+            let files: Vec<_> = world.disk.paths().into_iter().filter_map(header_of).collect();
+            let (released, needed): (Vec<_>, Vec<_>) = files.iter().partition(|file| file.0 < world.first_ordinal);
+
+            for (_, corrupt) in needed {
+                for (kept, _) in &released {
+                    let mut disk = world.disk.restart(0);
+                    for (_, path) in released.iter().filter(|(ordinal, _)| ordinal > kept) {
+                        disk.corrupt(path, |bytes| bytes.fill(0));
+                    }
+                    disk.corrupt(corrupt, |bytes| bytes[20] ^= 0x10);
+
+                    let case = format!("seed {seed}, incarnation {incarnation}: {corrupt} after ordinal {kept}");
+                    let scanned = scan(&mut disk, world.first_ordinal).unwrap();
+                    assert!(scanned.entries == world.expected(), "{case}: entries are lost");
+
+                    // The header is reported twice if the scan passes through the commits of the file's earlier use.
+                    assert!(!scanned.corruption.is_empty(), "{case}");
+                    for corruption in &scanned.corruption {
+                        assert!(corruption.complete && corruption.path == *corrupt, "{case}: {corruption}");
+                    }
+                }
+            }
+        }
     }
 }
 
