@@ -24,6 +24,20 @@ fn memory_touch_prefaults_tail_cache() {
 }
 
 #[test]
+fn small_budgets_disable_huge_pages() {
+    let has_huge_pages = |process_id: u32| {
+        let status = std::fs::read_to_string(format!("/proc/{process_id}/status")).unwrap();
+        status.contains("THP_enabled:\t1")
+    };
+    let inherited = has_huge_pages(std::process::id());
+
+    for (memory, cores, expected) in [("512M", 1, false), ("1G", 5, false), ("1G", 1, inherited)] {
+        let broker = Options::new().cores(cores).argument(&format!("--memory={memory}")).start();
+        assert_eq!(has_huge_pages(broker.process_id()), expected, "{memory} on {cores} cores");
+    }
+}
+
+#[test]
 fn requests_after_long_polls_do_not_block_large_requests() {
     let broker = Options::new().cores(1).argument("--memory=64M").start();
     let mut producer = Client::connect(broker.address()).unwrap();

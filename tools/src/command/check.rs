@@ -175,7 +175,7 @@ fn memory(budget: u64, machine: u64) -> CheckResult {
 }
 
 /// Returns the number of shards that the broker would start.
-fn shards(config: &BrokerConfig, cores: Option<u32>) -> u32 {
+pub(crate) fn shards(config: &BrokerConfig, cores: Option<u32>) -> u32 {
     let given = || std::thread::available_parallelism().map_or(1, usize::from);
     cores.unwrap_or_else(|| config.shards_for(given()))
 }

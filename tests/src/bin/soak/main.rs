@@ -96,6 +96,8 @@ fn soak(length: Duration, disk_mb_per_s: u32) -> Result<bool, String> {
         .set("offsets.topic.num.partitions", "4")
         .set("offsets.topic.segment.bytes", "1048576")
         .set("offsets.retention.minutes", "1")
+        // A coordinator that loses all its groups restarts this timer, so it must be shorter than the time between faults.
+        .set("offsets.retention.check.interval.ms", "10000")
         .set("default.replication.factor", "3")
         .set("min.insync.replicas", "2")
         .set("leader.imbalance.check.interval.seconds", "5");
