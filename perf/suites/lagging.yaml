@@ -20,7 +20,7 @@ variables:
     --num-records ${records} --timeout 120000 | tail -1 | cut -d, -f5
 
 rows:
-  # The time of the group includes its start. It yields to the producers' client, which shares its core.
+  # The time of the group includes its start. It yields to the producers' client and to the loop device, which share its core.
   - name: ${client}
     each: { client: [librdkafka, java] }
     steps:
@@ -30,7 +30,7 @@ rows:
       - measure=producers-alone ${load} --subscriptions 0 --keep --warm-up ${lead-in} --duration 60
       - evict
       - measure=producers background ${load} --subscriptions 0 --keep --warm-up 2 --duration 1d
-      - measure consumer chrt --idle 0 ${${client}}
+      - measure consumer perf/suites/idle ${${client}}
 
   - name: catch-up
     with: { behind: 2GiB }

@@ -37,7 +37,7 @@ rows:
       - evict
       - measure=30mb-beside-lagging background ${load} --rate 30000 --subscriptions 0 --keep --warm-up 2 --duration 1d
       - >
-        measure=lagging consumer chrt --idle 0 kcat -q -b $CORELOG_BOOTSTRAP -f '\n' -X queued.min.messages=10000000
+        measure=lagging consumer perf/suites/idle kcat -q -b $CORELOG_BOOTSTRAP -f '\n' -X queued.min.messages=10000000
         -X queued.max.messages.kbytes=2000000 -c ${records} -X auto.offset.reset=earliest -G lagging $TOPIC | wc -l
 
   - name: three-replicas
