@@ -119,6 +119,7 @@ fn full_disk_causes_no_new_epoch_and_no_duplicates_needs_root() {
     let broker = disk.options(options).start();
     let mut client = Client::connect(broker.address()).unwrap();
     assert_eq!(client.create_topic(TOPIC, PARTITIONS).unwrap(), ErrorCode::NONE);
+    assert_eq!(client.create_topic("probe", 1).unwrap(), ErrorCode::NONE);
 
     // The last partition has no state for the producer when the disk fills up.
     let mut writer = Writer::new(&broker.bootstrap(), PARTITIONS as usize);
@@ -133,6 +134,14 @@ fn full_disk_causes_no_new_epoch_and_no_duplicates_needs_root() {
     file.sync_all().unwrap();
     drop(file);
     wait_until("the broker measures the full disk", || client.free_bytes().unwrap() < 2 << 20);
+
+    // The broker reports no usable bytes shortly before it refuses records, and may have measured during the filling.
+    let mut probe = BatchBuilder::new();
+    probe.append(&NewRecord { timestamp: -1, value: Some(b"v"), ..Default::default() });
+    let probe = probe.build();
+    wait_until("the broker refuses records", || {
+        client.produce("probe", 0, Some(&probe)).unwrap().error == ErrorCode::KAFKA_STORAGE_ERROR
+    });
 
     (0..PARTITIONS).for_each(|partition| writer.send(partition, 20));
     wait_until("the producer has retried", || {
