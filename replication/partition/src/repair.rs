@@ -672,6 +672,13 @@ pub(crate) fn abort_after_lost_end(cx: &mut ReplicaContext<'_>, id: PartitionId)
     }
 }
 
+/// Returns whether a log may have batches that the other replicas have replaced with abort markers when they gave up later offsets.
+/// Following would not bring it those markers.
+pub(crate) fn may_lack_markers(log: &PartitionLog) -> bool {
+    let mut ranges = log.config().lost_offsets.iter().filter(|(index, _)| *index == log.index());
+    log.producers().open_transactions() > 0 && ranges.any(|(_, offsets)| log.log_end() < Offset(offsets.end))
+}
+
 fn assignment<'a>(cx: &ReplicaContext<'a>, log: &PartitionLog) -> Option<&'a PartitionAssignment> {
     cx.image.partition(log.topic_id(), PartitionIndex(log.index()))
 }

@@ -37,9 +37,8 @@ use crate::log_reports;
 use crate::low_disk::LowDiskMonitor;
 use crate::offsets::{Commit, CommitPoint, high_watermark};
 use crate::partitioner_changes::PartitionerChanges;
-use crate::rejoin;
-use crate::rejoin::valid_end;
-use crate::repair::{Conclusion, Repairs, abort_after_lost_end};
+use crate::rejoin::{self, valid_end};
+use crate::repair::{Conclusion, Repairs, abort_after_lost_end, may_lack_markers};
 use crate::replica::{Following, Replica, ReplicaTable, Role};
 use crate::rpc::{CallId, CallOutput, CallTicket, PartitionRpc};
 use crate::shard_balance::{LoadMeter, ShardLoad};
@@ -492,7 +491,10 @@ impl Replicas {
         // Its log may have gaps, which following would not fill.
         if is_listed {
             self.table.take_offline(cx.logs, id);
-            if self.corrupt.insert_listed(id) {
+
+            // While there was a leader, the gaps were left to a truncation. An election needs them filled.
+            let has_lost_leader = partition.leader.is_none() && partition.leader_epoch > previous_epoch;
+            if self.corrupt.insert_listed(id) || has_lost_leader {
                 self.repairs.handle_gaps(cx.logs.partition(id));
             }
         }
@@ -526,6 +528,10 @@ impl Replicas {
         // A subscription belongs to one leader epoch, even if the leader stays the same.
         let is_following = self.table.following(id).is_some_and(|following| following.leader == leader);
         if !is_following || previous_epoch != partition.leader_epoch {
+            if may_lack_markers(cx.logs.partition(id)) && !partition.is_candidate(node) {
+                self.corrupt.insert(id);
+                return self.table.take_offline(cx.logs, id);
+            }
             self.follow(cx, id, leader);
         }
         if let Some(following) = self.table.following_mut(id) {

@@ -330,10 +330,8 @@ impl Job {
         self.position = 0;
         self.offset = base;
 
-        // Between two leader epochs, the log cannot tell to which one a batch must belong.
         let gap = segment.next_offset..log.segments[log.segment_of(base) + 1].base_offset;
-        let has_one_epoch = log.epochs.epoch_at(gap.start) == log.epochs.epoch_at(gap.end);
-        if self.request.fills_gap && !gap.is_empty() && has_one_epoch && can_span(base, gap.end) {
+        if self.request.fills_gap && !gap.is_empty() && can_span(base, gap.end) {
             self.end = gap.end;
             self.holes.push_back(Hole { segment: base, bytes: segment.len..segment.len, offsets: gap });
         }

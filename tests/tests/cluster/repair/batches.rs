@@ -1,13 +1,16 @@
 //! A record survives while any copy of it is intact.
 
 use std::fs;
+use std::net::TcpListener;
 use std::path::PathBuf;
 
 use corelog_client::transactional_producer::{TransactionConfig, TransactionalProducer};
 use corelog_tests::harness::broker::{Broker, Options, binary, copy_dir, http_get, new_work_dir, previous_binary};
 use corelog_tests::harness::cluster::Cluster;
+use corelog_tests::harness::cluster_client::ClusterClient;
 use corelog_tests::harness::wait_until;
 use corelog_wire::record_batch::NewRecord;
+use nix::sys::signal::Signal;
 
 use super::SEGMENT;
 use crate::overlapping_faults::{client_of, corelog, flip_bit, kill_all, produce_singly, restart_together, start};
@@ -47,16 +50,21 @@ fn corrupt(node: &Broker, offsets: &[usize]) {
     fs::write(segment(node), bytes).unwrap();
 }
 
+/// Returns the contents of all segments of a stopped node.
+fn stored_batches(node: &Broker) -> Vec<u8> {
+    let files = fs::read_dir(segment(node).parent().unwrap()).unwrap();
+    let mut paths: Vec<_> = files.map(|file| file.unwrap().path()).collect();
+    paths.retain(|path| path.extension().is_some_and(|it| it == "log"));
+    paths.sort();
+    paths.iter().flat_map(|path| fs::read(path).unwrap()).collect()
+}
+
 /// Stops the nodes, and compares their batches.
 fn assert_identical_replicas(cluster: &mut Cluster) {
     let mut logs = Vec::new();
     for id in cluster.ids() {
         assert!(cluster.node_mut(id).stop().success());
-        let files = fs::read_dir(segment(cluster.node(id)).parent().unwrap()).unwrap();
-        let mut paths: Vec<_> = files.map(|file| file.unwrap().path()).collect();
-        paths.retain(|path| path.extension().is_some_and(|it| it == "log"));
-        paths.sort();
-        logs.push(paths.iter().flat_map(|path| fs::read(path).unwrap()).collect::<Vec<_>>());
+        logs.push(stored_batches(cluster.node(id)));
     }
     assert!(logs.iter().all(|log| *log == logs[0]));
 }
@@ -273,50 +281,165 @@ fn record_that_all_journals_have_lost_is_reported_and_given_up() {
     wait_until("the cluster is healthy", || corelog(node, "cluster health").starts_with("healthy"));
 }
 
+/// Returns a producer whose open transaction has written `value` to `t-0`.
+fn send(client: ClusterClient, id: &str, value: &str) -> TransactionalProducer<'static> {
+    let mut producer = TransactionalProducer::start(client.0, TransactionConfig::new(id, "t")).unwrap();
+    producer.send([(0, NewRecord { timestamp: -1, value: Some(value.as_bytes()), ..NewRecord::default() })]).unwrap();
+    producer
+}
+
+/// Returns three stopped nodes that all lack the abort marker at offset 2, where two transactions were open, and the replicas.
+///
+/// The replica with the index `lagging`, 0 or 2, has stopped before the marker. The others have lost it from their journals.
+fn cluster_without_marker(is_last_batch: bool, lagging: Option<usize>) -> (Cluster, Vec<i32>) {
+    /// An abort marker's record, up to its coordinator epoch.
+    const ABORT: &str = "\x20\0\0\0\x08\0\0\0\0\x0c\0\0";
+
+    let (mut cluster, replicas) = start(3, 3, if lagging.is_some() { 2 } else { 3 });
+    let lagging = lagging.map(|index| replicas[index]);
+    let _open = send(client_of(&cluster, replicas[1]), "other", "open");
+    let mut writer = send(client_of(&cluster, replicas[1]), "writer", "aborted");
+    if let Some(id) = lagging {
+        assert!(cluster.node_mut(id).stop().success());
+    }
+    writer.abort().unwrap();
+
+    // This waits for the marker, and gives the journals further commits.
+    TransactionalProducer::start(client_of(&cluster, replicas[1]).0, TransactionConfig::new("writer", "t")).unwrap();
+    if !is_last_batch {
+        send(client_of(&cluster, replicas[1]), "writer", "committed").commit().unwrap();
+    }
+
+    let running: Vec<_> = cluster.ids().into_iter().filter(|id| Some(*id) != lagging).collect();
+    for &id in &running {
+        cluster.node(id).signal(Signal::SIGSTOP);
+    }
+    for id in running {
+        cluster.node_mut(id).kill();
+        flip_bit(cluster.node(id), ABORT);
+    }
+    (cluster, replicas)
+}
+
+fn give_up_marker(node: &Broker) {
+    wait_until("health names the offset", || corelog(node, "cluster health").contains("offsets 2 to 2 of t-0"));
+    corelog(node, "cluster give-up t --execute");
+}
+
 #[test]
 #[ignore = "full tier"]
 fn aborted_records_stay_hidden_if_all_journals_lose_their_marker() {
-    /// An abort marker's record, up to its coordinator epoch.
-    const ABORT: &str = "\x20\0\0\0\x08\0\0\0\0\x0c\0\0";
-    let send = |cluster: &Cluster, id: &str, value: &str| {
-        let mut producer =
-            TransactionalProducer::start(client_of(cluster, 1).0, TransactionConfig::new(id, "t")).unwrap();
-        producer
-            .send([(0, NewRecord { timestamp: -1, value: Some(value.as_bytes()), ..NewRecord::default() })])
-            .unwrap();
-        producer
-    };
-
     for is_last_batch in [false, true] {
-        let (mut cluster, replicas) = start(3, 3, 3);
-        let _open = send(&cluster, "other", "open");
-        send(&cluster, "writer", "aborted").abort().unwrap();
-
-        // This waits for the marker, and gives the journals further commits.
-        TransactionalProducer::start(client_of(&cluster, 1).0, TransactionConfig::new("writer", "t")).unwrap();
-        if !is_last_batch {
-            send(&cluster, "writer", "committed").commit().unwrap();
-        }
-        kill_all(&mut cluster);
-        for id in cluster.ids() {
-            flip_bit(cluster.node(id), ABORT);
-        }
-
+        let (mut cluster, replicas) = cluster_without_marker(is_last_batch, None);
         restart_together(&mut cluster, &replicas);
         let node = cluster.node(1);
         if is_last_batch {
             client_of(&cluster, 1).wait_for_partitions("t", |it| it.leader.is_none());
             corelog(node, "cluster elect-leaders --unclean --topic t:0 --yes");
-            send(&cluster, "writer", "committed").commit().unwrap();
+            send(client_of(&cluster, 1), "writer", "committed").commit().unwrap();
         } else {
-            wait_until("health names the offset", || corelog(node, "cluster health").contains("offsets 2 to 2 of t-0"));
-            corelog(node, "cluster give-up t --execute");
+            give_up_marker(node);
         }
 
         client_of(&cluster, 1).wait_in_sync("t", 3);
         wait_until("the commit is visible", || corelog(node, "consume t --exit").contains("committed"));
         assert_eq!(corelog(node, "consume t --exit"), "committed\n");
         assert_identical_replicas(&mut cluster);
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn replica_that_has_not_given_up_a_marker_gets_the_markers_before_it() {
+    let (mut cluster, replicas) = cluster_without_marker(false, None);
+    let data = cluster.node(3).data_dir();
+    let saved = new_work_dir();
+    copy_dir(&data, &saved.path().join("data")).unwrap();
+
+    restart_together(&mut cluster, &replicas);
+    give_up_marker(cluster.node(1));
+    client_of(&cluster, 1).wait_in_sync("t", 3);
+    wait_until("the commit is visible", || corelog(cluster.node(1), "consume t --exit").contains("committed"));
+
+    // Node 3 gets its gap back. It cannot give that up by itself while node 2 is down.
+    cluster.node_mut(3).kill();
+    cluster.node_mut(2).kill();
+    for dir in ["shard-0", "topics"] {
+        fs::remove_dir_all(data.join(dir)).unwrap();
+        copy_dir(&saved.path().join("data").join(dir), &data.join(dir)).unwrap();
+    }
+    cluster.restart(3);
+    client_of(&cluster, 1).wait_for_partitions("t", |it| it.isr.contains(&3) && !it.isr.contains(&2));
+
+    cluster.restart(2);
+    client_of(&cluster, 1).wait_in_sync("t", 3);
+    assert_identical_replicas(&mut cluster);
+}
+
+#[test]
+#[ignore = "full tier"]
+fn replica_that_lags_behind_a_lost_marker_gets_the_markers_before_it() {
+    // If the leader has stopped, the marker was the first batch of a leader epoch.
+    for lagging in [0, 2] {
+        let (mut cluster, replicas) = cluster_without_marker(false, Some(lagging));
+        restart_together(&mut cluster, &replicas);
+        let node = cluster.node(1);
+        give_up_marker(node);
+
+        client_of(&cluster, 1).wait_in_sync("t", 3);
+        wait_until("the commit is visible", || corelog(node, "consume t --exit").contains("committed"));
+        assert_eq!(corelog(node, "consume t --exit"), "committed\n");
+        assert_identical_replicas(&mut cluster);
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn first_batch_of_a_leader_epoch_does_not_count_as_lost_while_a_replica_has_it() {
+    let (mut cluster, replicas) = start(3, 3, 2);
+    let mut expected = produce_singly(&cluster, replicas[0]);
+    assert!(cluster.node_mut(replicas[0]).stop().success());
+    cluster.restart(replicas[0]);
+    client_of(&cluster, 1).wait_in_sync("t", 3);
+    expected.extend(values("w", 6));
+    for value in expected[20..].chunks(1) {
+        client_of(&cluster, 1).produce("t", 0, value);
+    }
+
+    // Node 3 cannot lead before its repair, so the others search for the batch while there is no leader.
+    kill_all(&mut cluster);
+    for (id, offset) in [(1, 20), (2, 20), (3, 23)] {
+        flip_bit(cluster.node(id), &expected[offset]);
+    }
+
+    restart_together(&mut cluster, &replicas);
+    let mut client = client_of(&cluster, 1);
+    client.wait_in_sync("t", 3);
+    assert!(client.read("t", 0, 26) == expected);
+    for id in cluster.ids() {
+        assert!(!cluster.node(id).stderr().contains("have no intact copy"));
+    }
+}
+
+#[test]
+#[ignore = "full tier"]
+fn repair_of_a_gap_resumes_when_the_leader_turns_out_to_be_corrupt_too() {
+    let (mut cluster, _) = cluster_without_marker(false, None);
+
+    // Node 3 counts as the leader until its session expires, because its port closes connections instead of refusing them.
+    let listener = TcpListener::bind(cluster.peer_address(3)).unwrap();
+    listener.set_nonblocking(true).unwrap();
+    restart_together(&mut cluster, &[1, 2]);
+    client_of(&cluster, 1).wait_for_partitions("t", |it| {
+        while listener.accept().is_ok() {}
+        it.leader.is_none()
+    });
+    drop(listener);
+    cluster.restart(3);
+
+    for id in cluster.ids() {
+        let reports_gap = || cluster.node(id).stderr().contains("have no intact copy");
+        wait_until("the replica reports its gap", reports_gap);
     }
 }
 
@@ -344,12 +467,12 @@ fn corrupt_replica_keeps_the_records_that_its_leader_has_lost() {
     corelog(cluster.node(late), &format!("{remedy} --yes"));
     assert!(client_of(&cluster, late).read("t", 0, 20) == expected);
 
-    // The former leader gets the record too, and so does the follower that has copied its gap.
+    // The former leader gets the record too, and so does the follower that has copied its gap. Each either fills the gap,
+    // or truncates there and continues in a new segment.
     client_of(&cluster, late).wait_in_sync("t", 3);
-    for id in [leader, follower] {
-        assert!(cluster.node_mut(id).stop().success());
-        assert!(String::from_utf8_lossy(&fs::read(segment(cluster.node(id))).unwrap()).contains(&expected[5]));
-    }
+    assert_identical_replicas(&mut cluster);
+    let stored = stored_batches(cluster.node(leader));
+    assert!(expected.iter().all(|value| String::from_utf8_lossy(&stored).contains(value)));
 }
 
 #[test]

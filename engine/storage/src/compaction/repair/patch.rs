@@ -4,7 +4,7 @@
 //! or not it is in sync. Only compaction makes their records differ.
 
 use alloc::vec::Vec;
-use core::ops::Range;
+use core::ops::{Range, RangeInclusive};
 
 use bytes::Bytes;
 use corelog_base::types::{LeaderEpoch, Offset};
@@ -139,6 +139,11 @@ impl Wanted {
             self.consecutive(&batches, end)?
         };
 
+        // Between two leader epochs, the log cannot tell these batches from diverged ones. Such a gap can only be given up.
+        if self.possible_epochs(log, self.from).is_some_and(|epochs| epochs.start() < epochs.end()) {
+            return Err(Unusable::Incompatible);
+        }
+
         let batches = &batches[..count];
         let has_transactions = batches.iter().any(|batch| batch.attributes().is_transactional());
 
@@ -164,6 +169,12 @@ impl Wanted {
         Ok(Patch { end, kind: if is_identical { PatchKind::Identical(bytes) } else { PatchKind::Equivalent(bytes) } })
     }
 
+    /// Returns the leader epochs that the lost batch at `offset` may have had. A new one may have started anywhere in a gap.
+    fn possible_epochs(&self, log: &PartitionLog, offset: Offset) -> Option<RangeInclusive<LeaderEpoch>> {
+        let last = if self.is_gap() { self.hole.offsets.end } else { offset };
+        Some(log.epochs.epoch_at(offset)?..=log.epochs.epoch_at(last)?)
+    }
+
     /// Returns the first batches of `excerpt` that belong into the hole, and the offset up to which the copy has no others.
     fn matching_batches<'a>(
         &self,
@@ -182,7 +193,7 @@ impl Wanted {
 
             let batch_end = Offset(batch.next_offset());
             let epoch = LeaderEpoch(batch.partition_leader_epoch());
-            let has_diverged = log.epochs.epoch_at(base.max(self.from)).is_some_and(|known| known != epoch);
+            let has_diverged = self.possible_epochs(log, base.max(self.from)).is_some_and(|it| !it.contains(&epoch));
             if has_diverged || base < next || batch_end <= base.max(self.from) || batch_end > end {
                 return match (batches.is_empty(), has_diverged || batch.record_count() == 0) {
                     (true, true) => Err(Unusable::LacksUntil(if has_diverged { end } else { batch_end })),
