@@ -24,7 +24,7 @@ use crate::writeback::steps::write_small_file;
 /// The marker's path, relative to the data directory. The file is empty.
 pub const PATH: &str = "needs-repair";
 
-/// The path of the [`LostEnds`]: a topic id, partition and offset for each entry, and then a CRC-32C, all big-endian.
+/// The path of the `LostEnds`: a topic id, partition and offset for each entry, and then a CRC-32C, all big-endian.
 pub const EXTENT_PATH: &str = "needs-repair.extent";
 const EXTENT_ENTRY_LEN: usize = 16 + 4 + 8;
 

@@ -27,7 +27,8 @@ pub(crate) struct Metric {
 
 /// The metrics, in the order of the values in a [`Sample`].
 pub(crate) const METRICS: [Metric; 7] = [
-    Metric { name: "resident MiB", tolerance: Tolerance { relative: 0.03, absolute: 0.0 } },
+    // Without the pages of the executable: the kernel reclaims those at any time, which would hide a leak.
+    Metric { name: "anonymous MiB", tolerance: Tolerance { relative: 0.03, absolute: 0.0 } },
     Metric { name: "descriptors", tolerance: Tolerance { relative: 0.03, absolute: 2.0 } },
     // The count includes transient io_uring workers.
     Metric { name: "threads", tolerance: Tolerance { relative: 0.0, absolute: 2.0 } },
@@ -63,7 +64,7 @@ impl<'a> Sampler<'a> {
         let status = process.status().map_err(Error::other)?;
         let page = http_get(self.metrics, "/metrics")?;
         Ok([
-            status.vmrss.ok_or_else(|| Error::other("process status has no VmRSS"))? as f64 / 1024.0,
+            status.rssanon.ok_or_else(|| Error::other("process status has no RssAnon"))? as f64 / 1024.0,
             process.fd_count().map_err(Error::other)? as f64,
             status.threads as f64,
             (allocated(&self.data)? as f64 - sum(&page, "kafka_log_log_size", "topic", KEPT_TOPIC)) / MIB,
