@@ -7,15 +7,16 @@ use core::ops::{Index, IndexMut};
 use corelog_base::types::IdMap;
 use corelog_wire::ids::TopicId;
 
-use crate::PartitionId;
 use crate::checkpoint::PartitionCheckpoint;
 use crate::handover::Released;
 use crate::log::partition_log::PartitionLog;
+use crate::{PartitionId, PartitionMap};
 
 /// Partition logs by id. Ids are never reused; indexing with that of a removed partition panics.
 #[derive(Default)]
 pub(crate) struct LogTable {
-    by_id: Vec<Option<Box<PartitionLog>>>,
+    by_id: PartitionMap<PartitionLog>,
+    id_count: usize,
     by_key: IdMap<(TopicId, i32), PartitionId>,
     pub(crate) released: Released,
     /// Set when records are deleted, until write-back has noted that the journal may still have them.
@@ -25,18 +26,19 @@ pub(crate) struct LogTable {
 impl LogTable {
     /// Returns the number of ids assigned so far, including those of removed partitions.
     pub(crate) fn id_count(&self) -> usize {
-        self.by_id.len()
+        self.id_count
     }
 
     pub(crate) fn insert(&mut self, log: PartitionLog) {
-        assert!(log.id().0 as usize == self.by_id.len(), "ids are assigned in order");
+        assert!(log.id().0 as usize == self.id_count, "ids are assigned in order");
         let previous = self.by_key.insert((log.topic_id(), log.index()), log.id());
         assert!(previous.is_none(), "a partition is created once");
-        self.by_id.push(Some(Box::new(log)));
+        self.by_id.insert(log.id(), log);
+        self.id_count += 1;
     }
 
     pub(crate) fn remove(&mut self, id: PartitionId) -> Option<Box<PartitionLog>> {
-        let log = self.by_id[id.0 as usize].take()?;
+        let log = self.by_id.remove(id)?;
         self.by_key.remove(&(log.topic_id(), log.index()));
         self.has_deleted_records = true;
         Some(log)
@@ -49,21 +51,21 @@ impl LogTable {
 
     #[inline]
     pub(crate) fn get(&self, id: PartitionId) -> Option<&PartitionLog> {
-        self.by_id.get(id.0 as usize)?.as_deref()
+        self.by_id.get(id)
     }
 
     #[inline]
     pub(crate) fn get_mut(&mut self, id: PartitionId) -> Option<&mut PartitionLog> {
-        self.by_id.get_mut(id.0 as usize)?.as_deref_mut()
+        self.by_id.get_mut(id)
     }
 
     #[inline]
     pub(crate) fn iter(&self) -> impl Iterator<Item = &PartitionLog> {
-        self.by_id.iter().filter_map(Option::as_deref)
+        self.by_id.values_from(PartitionId(0))
     }
 
     pub(crate) fn iter_mut(&mut self) -> impl Iterator<Item = &mut PartitionLog> {
-        self.by_id.iter_mut().filter_map(Option::as_deref_mut)
+        self.by_id.values_from_mut(PartitionId(0))
     }
 
     /// Captures the partitions for a checkpoint.
@@ -73,11 +75,10 @@ impl LogTable {
         logs.filter_map(PartitionCheckpoint::of).chain(released.values().cloned()).collect()
     }
 
-    /// Returns the partitions among `count` ids starting at `from`, and the start of the next page if there is one.
+    /// Returns up to `count` partitions from the id `from` on, and the start of the next page if there is one.
     pub(crate) fn page(&self, from: usize, count: usize) -> (impl Iterator<Item = &PartitionLog>, Option<usize>) {
-        let end = from.saturating_add(count).min(self.by_id.len());
-        let page = self.by_id.get(from..end).unwrap_or_default().iter().filter_map(Option::as_deref);
-        (page, (end < self.by_id.len()).then_some(end))
+        let logs = || self.by_id.values_from(PartitionId(from as u32));
+        (logs().take(count), logs().nth(count).map(|log| log.id().0 as usize))
     }
 
     /// Like [`Self::page`], with mutable references.
@@ -86,10 +87,8 @@ impl LogTable {
         from: usize,
         count: usize,
     ) -> (impl Iterator<Item = &mut PartitionLog>, Option<usize>) {
-        let end = from.saturating_add(count).min(self.by_id.len());
-        let next = (end < self.by_id.len()).then_some(end);
-        let page = self.by_id.get_mut(from..end).unwrap_or_default().iter_mut().filter_map(Option::as_deref_mut);
-        (page, next)
+        let next = self.page(from, count).1;
+        (self.by_id.values_from_mut(PartitionId(from as u32)).take(count), next)
     }
 }
 

@@ -241,7 +241,7 @@ impl LogStore {
         self.partitions.iter().filter(|log| !log.is_arriving)
     }
 
-    /// Returns the partitions among `count` ids starting at `from`, and the start of the next page if there is one.
+    /// Returns up to `count` partitions from the id `from` on, and the start of the next page if there is one.
     pub fn page(&self, from: usize, count: usize) -> (impl Iterator<Item = &PartitionLog>, Option<usize>) {
         let (logs, next) = self.partitions.page(from, count);
         (logs.filter(|log| !log.is_arriving), next)

@@ -11,13 +11,13 @@ use bytes::Bytes;
 use closed_chunks::ClosedChunks;
 use corelog_base::types::{Instant, Micros, Offset};
 
+use crate::ReadRequest;
 use crate::backlog::BacklogAccounts;
 use crate::checkpoint::PartitionCheckpoint;
 use crate::journal::JournalId;
 use crate::log::partition_log::{JournalLocation, NewBatch, PartitionLog};
 use crate::log::tail::ChunkPool;
 use crate::log_table::LogTable;
-use crate::{PartitionId, ReadRequest};
 
 /// A full cache still pools spare chunks, up to its limit divided by this.
 const SPARE_DIVISOR: usize = 16;
@@ -373,9 +373,9 @@ impl TailCache {
 
     /// Frees flushed data and unused capacity in the last chunk of a few partitions, round-robin.
     fn shrink_open_chunks(&mut self, partitions: &mut LogTable) {
-        for _ in 0..partitions.id_count().min(SHRINK_BATCH) {
-            self.shrink_cursor = (self.shrink_cursor + 1) % partitions.id_count();
-            let Some(log) = partitions.get_mut(PartitionId(self.shrink_cursor as u32)) else { continue };
+        let (logs, next) = partitions.page_mut(self.shrink_cursor, SHRINK_BATCH);
+        self.shrink_cursor = next.unwrap_or(0);
+        for log in logs {
             self.drop_before(log, log.flushed.offset);
             self.shrink(log);
         }

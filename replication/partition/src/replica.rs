@@ -5,7 +5,7 @@ use alloc::vec::Vec;
 
 use corelog_base::types::{ConnectionId, Instant, Offset};
 use corelog_storage::log::partition_log::PartitionLog;
-use corelog_storage::{LogStore, PartitionId};
+use corelog_storage::{LogStore, PartitionId, PartitionMap};
 use corelog_tiering::Tiering;
 use corelog_wire::ids::TopicId;
 
@@ -102,7 +102,7 @@ pub(crate) struct Replica {
 /// The replicas of a shard, by partition id.
 #[derive(Debug, Default)]
 pub(crate) struct ReplicaTable {
-    replicas: Vec<Option<Replica>>,
+    replicas: PartitionMap<Replica>,
     /// The replicas' records in the object store.
     pub(crate) tiering: Tiering,
     /// Partitions whose role changed, each with whether it gained or lost leadership.
@@ -117,25 +117,24 @@ pub(crate) struct ReplicaTable {
 }
 
 impl ReplicaTable {
-    /// Returns all ids assigned so far, including those of removed replicas.
+    /// Returns the ids of the replicas. They are copied, so that the caller can modify the table meanwhile.
     pub(crate) fn ids(&self) -> impl Iterator<Item = PartitionId> + use<> {
-        (0..self.replicas.len() as u32).map(PartitionId)
+        self.replicas.ids().collect::<Vec<_>>().into_iter()
     }
 
     #[inline]
     pub(crate) fn get(&self, id: PartitionId) -> Option<&Replica> {
-        self.replicas.get(id.0 as usize)?.as_ref()
+        self.replicas.get(id)
     }
 
     pub(crate) fn get_mut(&mut self, id: PartitionId) -> Option<&mut Replica> {
-        self.replicas.get_mut(id.0 as usize)?.as_mut()
+        self.replicas.get_mut(id)
     }
 
     /// Adds an offline replica for a log, unless it has one.
     pub(crate) fn insert(&mut self, log: &PartitionLog) {
-        let at = log.id().0 as usize;
-        if at >= self.replicas.len() {
-            self.replicas.resize_with(at + 1, || None);
+        if self.get(log.id()).is_some() {
+            return;
         }
         let replica = Replica {
             topic_id: log.topic_id(),
@@ -144,11 +143,11 @@ impl ReplicaTable {
             is_replicated: false,
             resume_at: None,
         };
-        self.replicas[at].get_or_insert(replica);
+        self.replicas.insert(log.id(), replica);
     }
 
     pub(crate) fn remove(&mut self, id: PartitionId) -> Option<Replica> {
-        self.replicas.get_mut(id.0 as usize)?.take()
+        self.replicas.remove(id).map(|replica| *replica)
     }
 
     #[inline]
@@ -159,8 +158,7 @@ impl ReplicaTable {
     /// Returns tiered storage, and a function that tells whether a replica leads.
     pub(crate) fn split_tiering(&mut self) -> (&mut Tiering, impl Fn(PartitionId) -> bool) {
         let replicas = &self.replicas;
-        let leads =
-            |id: PartitionId| matches!(replicas.get(id.0 as usize), Some(Some(Replica { role: Role::Leader(_), .. })));
+        let leads = |id: PartitionId| matches!(replicas.get(id), Some(Replica { role: Role::Leader(_), .. }));
         (&mut self.tiering, leads)
     }
 
@@ -236,7 +234,7 @@ impl ReplicaTable {
 
     /// Recomputes a leader's high watermark and expands its ISR, after a follower or the metadata changed.
     pub(crate) fn advance(&mut self, cx: &mut ReplicaContext<'_>, id: PartitionId) {
-        let Some(Some(Replica { role: Role::Leader(leader), .. })) = self.replicas.get_mut(id.0 as usize) else {
+        let Some(Replica { role: Role::Leader(leader), .. }) = self.replicas.get_mut(id) else {
             return;
         };
         let log = cx.logs.partition(id);
