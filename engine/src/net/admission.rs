@@ -60,6 +60,11 @@ impl Admission {
         self.memory.in_use()
     }
 
+    /// See [`FrameMemory::trim_cache`].
+    pub(crate) fn trim_cache(&self) {
+        self.memory.trim_cache();
+    }
+
     /// Number of waiting connections.
     pub(crate) fn waiting(&self) -> usize {
         self.ordinary.len() + self.large.len()

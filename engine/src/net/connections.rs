@@ -630,7 +630,7 @@ impl Connections {
         self.charged_bytes / 2 >= self.limits.unsent_pressure_bytes
     }
 
-    /// Registers the delayed connections that are due and enforces timeouts.
+    /// Registers the delayed connections that are due, trims the caches of frame buffers and enforces timeouts.
     pub(crate) fn handle_timers(&mut self, ring: &mut Ring, now_us: u64) {
         while let Some((stream, client)) = self.delayed.take(now_us) {
             self.begin(ring, stream, client, now_us);
@@ -643,6 +643,9 @@ impl Connections {
             return;
         }
         self.check_postponed = false;
+
+        self.admissions.iter().for_each(Admission::trim_cache);
+
         let limits = self.limits;
         let stall_us = |pool: Pool, partial_bytes: usize| {
             let is_short =

@@ -173,6 +173,18 @@ impl FrameMemory {
         Some(in_use(Box::new(memory), budget_class))
     }
 
+    /// Frees one cached buffer of each size class. Without regular calls, this reactor would keep the most that each class has
+    /// ever needed.
+    pub(crate) fn trim_cache(&self) {
+        let pool = &self.home.pool;
+        for class in 0..CLASSES {
+            if let Some(memory) = pool.caches[self.home.reactor].take(class) {
+                pool.free(memory);
+                pool.notify_waiters();
+            }
+        }
+    }
+
     /// Allocates from the reserve if it is free.
     pub(crate) fn allocate_reserve(&self, capacity: usize) -> Option<FrameBuffer> {
         assert!(
@@ -239,9 +251,7 @@ impl BufferPool {
 
             let cached = (0..CLASSES).rev().find_map(|class| self.take_from_any(class));
             let Some(memory) = cached else { break false };
-            let freed = memory.capacity();
-            drop(memory);
-            self.usage.subtract(freed, BudgetClass::Ordinary);
+            self.free(memory);
             has_freed = true;
         };
         if has_freed {
@@ -249,6 +259,13 @@ impl BufferPool {
             self.notify_waiters();
         }
         is_reserved
+    }
+
+    /// Frees a buffer that was cached, and then releases its budget.
+    fn free(&self, memory: Box<AlignedBuf>) {
+        let size = memory.capacity();
+        drop(memory);
+        self.usage.subtract(size, BudgetClass::Ordinary);
     }
 
     fn take_from_any(&self, class: usize) -> Option<Box<AlignedBuf>> {
@@ -445,6 +462,18 @@ mod tests {
     }
 
     #[test]
+    fn trimming_gradually_frees_the_buffers_of_a_burst() {
+        let memory = FrameMemory::new(64 * MIB, 2 * MIB);
+        let _in_use = memory.allocate(MIB).unwrap();
+        drop([MIB, MIB, MIB, MIB / 2].map(|bytes| memory.allocate(bytes).unwrap()));
+
+        for cached in [2 * MIB, MIB, 0, 0] {
+            memory.trim_cache();
+            assert_eq!((memory.in_use(), memory.home.pool.usage.all()), (MIB, MIB + cached));
+        }
+    }
+
+    #[test]
     fn concurrent_use_preserves_the_budget() {
         let reactors = FrameMemory::shared(8 * MIB, 2 * MIB, vec![None, None, None]);
         std::thread::scope(|scope| {
@@ -456,6 +485,9 @@ mod tests {
                         assert!(reactor.home.pool.usage.all() <= reactor.home.pool.limit);
                         if in_use.len() > 3 || round % 3 == 0 {
                             in_use.pop_front();
+                        }
+                        if round % 100 == 0 {
+                            reactor.trim_cache();
                         }
                     }
                 });
