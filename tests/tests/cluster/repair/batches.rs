@@ -326,6 +326,13 @@ fn give_up_marker(node: &Broker) {
     corelog(node, "cluster give-up t --execute");
 }
 
+/// Waits until the coordinators have no marker left to write. They would otherwise write it while the nodes are being stopped.
+fn end_transactions(cluster: &Cluster) {
+    for id in ["writer", "other"] {
+        TransactionalProducer::start(client_of(cluster, 1).0, TransactionConfig::new(id, "t")).unwrap();
+    }
+}
+
 #[test]
 #[ignore = "full tier"]
 fn aborted_records_stay_hidden_if_all_journals_lose_their_marker() {
@@ -344,6 +351,7 @@ fn aborted_records_stay_hidden_if_all_journals_lose_their_marker() {
         client_of(&cluster, 1).wait_in_sync("t", 3);
         wait_until("the commit is visible", || corelog(node, "consume t --exit").contains("committed"));
         assert_eq!(corelog(node, "consume t --exit"), "committed\n");
+        end_transactions(&cluster);
         assert_identical_replicas(&mut cluster);
     }
 }
@@ -373,6 +381,7 @@ fn replica_that_has_not_given_up_a_marker_gets_the_markers_before_it() {
 
     cluster.restart(2);
     client_of(&cluster, 1).wait_in_sync("t", 3);
+    end_transactions(&cluster);
     assert_identical_replicas(&mut cluster);
 }
 
@@ -389,6 +398,7 @@ fn replica_that_lags_behind_a_lost_marker_gets_the_markers_before_it() {
         client_of(&cluster, 1).wait_in_sync("t", 3);
         wait_until("the commit is visible", || corelog(node, "consume t --exit").contains("committed"));
         assert_eq!(corelog(node, "consume t --exit"), "committed\n");
+        end_transactions(&cluster);
         assert_identical_replicas(&mut cluster);
     }
 }
