@@ -29,6 +29,7 @@ impl Fixture {
         fixture.write("Cargo.lock", &lock_file);
         fixture.write("tests/run", "");
         fixture.write(".config/nextest.toml", "[profile.long]\nfail-fast = false");
+        fixture.write(".config/long-tier.toml", "[env]\nMESSAGE = 'only in the long tier'");
         fixture.write("tools/tests/clients.rs", "");
         fixture.write("tools/tests/checks.rs", "mod lints { #[test] #[ignore] fn passes() {} }");
         fixture.write("tools/benches/only_linted.rs", "#[test]\nfn fails() {\n    panic!()\n}\n");
@@ -84,7 +85,7 @@ fn runs_the_tests_of_the_tier() {
     let tests = r#"
         #[test] fn environment() { assert!(std::env::var("CORELOG_BOOTSTRAP").is_err()); }
         #[test] #[ignore] fn full() { assert_ne!(std::env::var("CORELOG_TEST_TIER").unwrap(), "default"); }
-        #[test] #[ignore] fn fails_long_tier() { panic!("only in the long tier"); }"#;
+        #[test] #[ignore] fn fails_long_tier() { panic!("{:?}", option_env!("MESSAGE")); }"#;
     fixture.write("tools/tests/tiers.rs", tests);
 
     assert_run(&mut fixture.command(""), 0, &["1 passed; 0 failed; 2 ignored"]);

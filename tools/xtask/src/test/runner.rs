@@ -64,6 +64,9 @@ impl<'a> Runner<'a> {
             // Clippy's driver is the compiler with more lints. `cargo clippy` would process every package a second time.
             cargo.args(["--config", "build.rustc-workspace-wrapper='clippy-driver'"]);
         }
+        if self.plan.tier == Tier::Long {
+            cargo.args(["--config", ".config/long-tier.toml"]);
+        }
         cargo
     }
 }
