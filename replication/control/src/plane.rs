@@ -164,6 +164,14 @@ impl Context<'_> {
         let reachable = voters().filter(|id| self.route(*id, false).is_some()).count();
         2 * reachable > voters().count()
     }
+
+    /// Returns the latest time at or after which a majority of the voters has sent input on a connection that is still open.
+    fn quorum_heard_at(&self) -> Instant {
+        let heard_at = |id| if id == self.log.local().id { Some(self.now) } else { self.links.last_received(id) };
+        let mut times: Vec<_> = self.log.quorum.membership().with_role(Role::Voter).map(heard_at).collect();
+        times.sort_unstable_by(|a, b| b.cmp(a));
+        times.get(times.len() / 2).copied().flatten().unwrap_or(Instant::ZERO)
+    }
 }
 
 /// The state machine that runs the metadata quorum of a node. It is driven like a shard.

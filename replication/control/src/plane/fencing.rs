@@ -26,8 +26,15 @@ pub(super) struct PendingFencing {
 impl PendingFencing {
     /// Records that `failed` are the unfenced brokers that have failed. Returns whether they may be fenced now.
     ///
-    /// `healthy` are the brokers whose latest heartbeat is healthy and from their registered process.
-    pub(super) fn update(&mut self, cx: &mut Context<'_>, failed: &[BrokerId], healthy: &[BrokerId]) -> bool {
+    /// `healthy` are the brokers whose latest heartbeat is healthy and from their registered process. The wait counts up to
+    /// `quorum_heard_at`, as sessions do, so that the session of a silent broker has expired by its end.
+    pub(super) fn update(
+        &mut self,
+        cx: &mut Context<'_>,
+        failed: &[BrokerId],
+        healthy: &[BrokerId],
+        quorum_heard_at: Instant,
+    ) -> bool {
         self.failed_at.retain(|id, _| failed.contains(id));
         if self.failed_at.len() < failed.len() {
             // The responses show which of the other brokers are running.
@@ -40,7 +47,7 @@ impl PendingFencing {
         let Some(&since) = self.failed_at.values().max() else { return false };
         let has_responded = |id| id == cx.log.local().id || cx.links.last_received(id).is_some_and(|at| at > since);
         let is_confirmed = |id| healthy.contains(&id) && has_responded(id);
-        cx.now >= since + cx.session_timeout() || !strands_partition(cx.log.image(), failed, is_confirmed)
+        quorum_heard_at >= since + cx.session_timeout() || !strands_partition(cx.log.image(), failed, is_confirmed)
     }
 }
 

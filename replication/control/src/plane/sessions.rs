@@ -1,4 +1,7 @@
 //! The active controller's soft state about each node, built from heartbeats. A new controller grants fresh sessions.
+//!
+//! Sessions expire only while the controller hears a majority of the voters. To a controller that can send but not receive, all
+//! other brokers are silent. Its successor would commit their fencing, which leaves it as the only eligible replica.
 
 use alloc::collections::BTreeMap;
 use alloc::format;
@@ -64,6 +67,8 @@ pub(super) enum Admission {
 pub(super) struct Sessions {
     sessions: BTreeMap<BrokerId, Session>,
     joiners: BTreeMap<BrokerId, Joiner>,
+    /// The latest time at or after which a majority of the voters was heard. A node's silence counts up to this time.
+    quorum_heard_at: Instant,
 }
 
 /// Returns the registration that a heartbeat describes.
@@ -91,7 +96,12 @@ impl Sessions {
 
     /// Returns whether the node's session has expired, or its process is known to be gone.
     pub(super) fn is_gone(&self, cx: &Context<'_>, node: BrokerId) -> bool {
-        cx.links.is_down(node) || self.get(node).is_some_and(|it| cx.now >= it.last_seen + cx.session_timeout())
+        cx.links.is_down(node) || self.get(node).is_some_and(|it| self.has_expired(cx, it.last_seen))
+    }
+
+    /// Returns whether a session timeout has passed since `renewed_at`.
+    fn has_expired(&self, cx: &Context<'_>, renewed_at: Instant) -> bool {
+        self.quorum_heard_at >= renewed_at + cx.session_timeout()
     }
 
     /// Returns the node's latest heartbeat, unless the node is gone.
@@ -104,6 +114,8 @@ impl Sessions {
 
     /// Starts sessions for the nodes in the image that have none, and drops those of unregistered nodes.
     pub(super) fn update(&mut self, cx: &Context<'_>) {
+        self.quorum_heard_at = self.quorum_heard_at.max(cx.quorum_heard_at());
+
         let image = cx.log.image();
         self.sessions.retain(|id, _| image.nodes().contains_key(id) || image.brokers().contains_key(id));
         for id in image.nodes().keys().chain(image.brokers().keys()) {
@@ -222,7 +234,7 @@ impl Sessions {
 
         let ids: Vec<_> = failed.iter().map(|(id, _)| *id).collect();
         let has_failure = failed.iter().any(|(_, reason)| *reason != CONTROLLED_SHUTDOWN);
-        if pending.update(cx, &ids, &healthy)
+        if pending.update(cx, &ids, &healthy, self.quorum_heard_at)
             && (has_failure || drains.admit(PlannedChange::of_shutdown(cx.log.image(), &ids)))
         {
             lines.extend(failed.iter().map(|(id, reason)| format!("fencing broker {id}: {reason}")));
@@ -254,7 +266,7 @@ impl Sessions {
             }
         }
 
-        if cx.now < session.last_healthy + cx.session_timeout() {
+        if !self.has_expired(cx, session.last_healthy) {
             None
         } else if self.is_gone(cx, broker.id) {
             Some("its session expired")

@@ -62,6 +62,7 @@ const LISTS: &[(&[Mutant], &[&str])] = &[
     (replication::OVERLAPPING_FAULT_MUTANTS, &["--cluster", "--scenario", "overlapping-faults"]),
     (replication::LAST_REPLICA_MUTANTS, &["--cluster", "--scenario", "last-replica-standing"]),
     (replication::DEAF_LEADER_MUTANTS, &["--cluster", "--scenario", "deaf-leader"]),
+    (replication::DEAF_CONTROLLER_MUTANTS, &["--cluster", "--scenario", "deaf-controller"]),
     (replication::COMPACTED_MOVE_MUTANTS, &["--cluster", "--scenario", "compacted-moves"]),
     (replication::FORCED_QUORUM_MUTANTS, &["--cluster", "--scenario", "forced-quorum"]),
     (replication::REPEATED_FAILOVER_MUTANTS, &["--cluster", "--scenario", "repeated-failover"]),

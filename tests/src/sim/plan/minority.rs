@@ -33,8 +33,10 @@ impl MinorityFault {
 /// A [`MinorityFault`] with the topic and the clients that must make progress during it.
 #[derive(Clone, Debug)]
 pub struct MinorityPlan {
-    /// The fault. It affects the leader of the topic's first partition.
+    /// The fault.
     pub fault: MinorityFault,
+    /// Whether it affects the active controller, instead of the leader of the topic's first partition.
+    pub affects_controller: bool,
     /// A topic with three replicas.
     pub topic: TopicSpec,
     /// A producer that writes to all partitions.
@@ -49,7 +51,7 @@ impl MinorityPlan {
             // Keys spread the records over all partitions, also over one that is stalled.
             plan.keys = 20;
         }
-        Self { fault, topic, producer }
+        Self { fault, affects_controller: false, topic, producer }
     }
 }
 
@@ -57,8 +59,9 @@ impl Plan {
     /// Returns the minority fault of this plan. Half of the random cluster plans have one.
     pub fn minority(&self) -> Option<MinorityPlan> {
         let mut random = Random::for_stream(self.seed, 0x3150);
-        if self.scenario == Some(Scenario::DeafLeader) {
-            return Some(MinorityPlan::new(MinorityFault::Isolated(Direction::Inbound), "1", &mut random));
+        if let Some(scenario @ (Scenario::DeafLeader | Scenario::DeafController)) = self.scenario {
+            let plan = MinorityPlan::new(MinorityFault::Isolated(Direction::Inbound), "1", &mut random);
+            return Some(MinorityPlan { affects_controller: scenario == Scenario::DeafController, ..plan });
         }
         if self.scenario.is_some() || self.latency_max.is_some() || !random.chance(50) {
             return None;

@@ -17,6 +17,8 @@ pub enum Scenario {
     IsolatedLeader,
     /// The leader can send but not receive, until the clients have made progress without it
     DeafLeader,
+    /// The same for the active controller, which is also a broker, and resigns only after a session timeout
+    DeafController,
     /// The ISR shrinks to the leader, which then loses its unsynced records (KIP-966)
     LastReplicaStanding,
     /// Each node in turn loses its unsynced records
@@ -176,8 +178,8 @@ impl Scenario {
             Self::IsolatedLeader => {
                 vec![(1_000, broker(0), isolate(3_000)), (3_500, broker(0), restart(PowerCut, 1_000, 0))]
             }
-            // Its only fault is the lasting one of `Plan::minority`.
-            Self::DeafLeader => Vec::new(),
+            // Their only fault is the lasting one of `Plan::minority`.
+            Self::DeafLeader | Self::DeafController => Vec::new(),
             Self::LastReplicaStanding => vec![
                 (1_000, Target::Follower(0), isolate(4_500)),
                 (2_500, Target::Follower(1), isolate(3_000)),
@@ -271,7 +273,7 @@ impl Plan {
         plan
     }
 
-    /// Returns the plan of a scenario. With fixed faults it has three controllers and three brokers, and no partition may
+    /// Returns the plan of a scenario. With fixed faults it has three voters and three brokers, and no partition may
     /// lose committed records.
     ///
     /// # Panics
@@ -311,9 +313,15 @@ impl Plan {
             return Self { scenario: Some(scenario), ..plan };
         };
         let mut random = Random::for_stream(seed, 0);
-        let roles = [[Roles::Controller; 3], [Roles::Broker; 3]].concat();
+        let roles = match scenario {
+            Scenario::DeafController => vec![Roles::Both; 3],
+            _ => [[Roles::Controller; 3], [Roles::Broker; 3]].concat(),
+        };
         let mut plan = Self::with_nodes(seed, &mut random, &roles);
         for node in &mut plan.nodes {
+            if scenario == Scenario::DeafController {
+                node.config.set("controller.quorum.fetch.timeout.ms", "1000").expect("the value is valid");
+            }
             node.disk_slowdown = ("", 1);
             let replication = &mut node.config.replication;
             replication.session_timeout_ms = 1_000;

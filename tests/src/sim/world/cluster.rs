@@ -183,7 +183,7 @@ impl World {
     }
 
     /// Returns the running node that leads the metadata quorum in the highest term.
-    fn controller(&self) -> Option<usize> {
+    pub(super) fn controller(&self) -> Option<usize> {
         let term = |node: usize| {
             let control = self.nodes[node].process.as_ref()?.control();
             control.is_active_controller().then(|| (control.image().term(), node))

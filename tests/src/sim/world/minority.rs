@@ -42,7 +42,9 @@ impl World {
         }
 
         let partitions = self.history.metadata.topic_by_name(&topic).expect("the topic was created").partitions();
-        let Some(node) = partitions[0].leader.filter(|leader| self.has_quorum_without(*leader)) else { return };
+        let controller = self.controller().map(|node| BrokerId(node as i32));
+        let node = if plan.affects_controller { controller } else { partitions[0].leader };
+        let Some(node) = node.filter(|node| self.has_quorum_without(*node)) else { return };
         let node = node.0 as usize;
         trace::record(self.now_us, || format!("MINORITY FAULT: {:?} on node {node}", plan.fault));
         self.begin_minority_fault(plan.fault, node);

@@ -28,8 +28,8 @@ pub(super) const MUTANTS: &[Mutant] = &[
         name: "fencing-strands-partition",
         breaks: "restarted brokers are fenced before one that stays away, which remains the only eligible replica",
         file: "replication/control/src/plane/fencing.rs",
-        original: "cx.now >= since +",
-        mutated: "MUTANT || cx.now >= since +",
+        original: "quorum_heard_at >= since +",
+        mutated: "MUTANT || quorum_heard_at >= since +",
     },
     Mutant {
         name: "isolated-node-keeps-clients",
@@ -259,6 +259,15 @@ pub(super) const DEAF_LEADER_MUTANTS: &[Mutant] = &[Mutant {
     file: "replication/control/src/plane.rs",
     original: "ControlMessage::Submit(records) if !shrinks_isr(&records) =>",
     mutated: "ControlMessage::Submit(records) if MUTANT || !shrinks_isr(&records) =>",
+}];
+
+/// Bugs that need a controller that resigns only after a session timeout.
+pub(super) const DEAF_CONTROLLER_MUTANTS: &[Mutant] = &[Mutant {
+    name: "deaf-controller-fences-others",
+    breaks: "a controller that can send but not receive fences all other brokers before it resigns",
+    file: "replication/control/src/plane/sessions.rs",
+    original: "self.quorum_heard_at.max(cx.quorum_heard_at())",
+    mutated: "self.quorum_heard_at.max(if MUTANT { cx.now } else { cx.quorum_heard_at() })",
 }];
 
 /// Bugs that show only if a leader has copied a compacted log, and has not compacted it since.
