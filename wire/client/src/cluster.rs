@@ -368,10 +368,9 @@ impl Cluster {
         let mut failed: Vec<_> = self.links.iter().filter_map(|(id, link)| Some((*id, overdue(link)?))).collect();
 
         for (id, link) in &mut self.links {
-            // The handshake would wait behind the requests in flight, so it gets their time on top of its own.
             if let LinkState::Open(connection) = &mut link.state
                 && link.reauthenticate_at.take_if(|at| *at <= now).is_some()
-                && let Err(error) = connection.authenticate(connection.last_deadline().max(now) + self.request_timeout)
+                && let Err(error) = connection.authenticate(now + self.request_timeout)
             {
                 failed.push((*id, error));
             }

@@ -305,7 +305,8 @@ impl<T> Connection<T> {
 
     /// Queues a request in the highest common version, and returns that version.
     ///
-    /// A `deadline` of `None` means that no response is expected (acks=0); the tag is then dropped.
+    /// `deadline` is extended to that of the previous request in flight. `None` means that no response is expected
+    /// (acks=0); the tag is then dropped.
     pub fn send<'a, R: Request<'a>>(
         &mut self,
         request: &R,
@@ -373,6 +374,8 @@ impl<T> Connection<T> {
         self.output.extend(segments);
 
         if let Some(deadline) = deadline {
+            // Responses arrive in order, so this one is not overdue while an earlier request, such as a long poll, may still wait.
+            let deadline = self.in_flight.back().map_or(deadline, |previous| deadline.max(previous.deadline));
             self.in_flight.push_back(InFlight { correlation_id: self.next_id, api, version, deadline, tag });
         }
         self.next_id = self.next_id.wrapping_add(1) & i32::MAX;
@@ -413,11 +416,6 @@ impl<T> Connection<T> {
     pub fn deadline(&self) -> Option<Duration> {
         let unwritten = self.unwritten.iter().map(|request| request.deadline);
         self.in_flight.iter().map(|request| request.deadline).chain(unwritten).min()
-    }
-
-    /// Returns the latest response deadline, or zero.
-    pub fn last_deadline(&self) -> Duration {
-        self.in_flight.iter().map(|request| request.deadline).max().unwrap_or_default()
     }
 
     /// Consumes the connection and returns the tags of its incomplete requests.

@@ -91,6 +91,28 @@ fn consuming_at(offset: i64, configure: impl FnOnce(&mut ClientConfig)) -> MockC
 }
 
 #[test]
+fn request_behind_long_poll_does_not_time_out() {
+    let mut mock = consuming_at(0, |config| {
+        config.request_timeout = Duration::from_secs(2);
+        config.consumer.wait_max = Duration::from_secs(60);
+    });
+    mock.fetch();
+    let sent_at = mock.now;
+    mock.client.refresh_metadata();
+    mock.now += Duration::from_secs(1);
+    mock.poll();
+    mock.next(ApiKey::Metadata);
+
+    mock.now = sent_at + Duration::from_secs(61);
+    mock.poll();
+    assert_eq!(mock.closed, []);
+
+    mock.now = sent_at + Duration::from_secs(62);
+    mock.poll();
+    assert_eq!(mock.client.failures().next().unwrap().1, &ConnectionError::TimedOut(ApiKey::Fetch));
+}
+
+#[test]
 fn resolves_position_at_leader() {
     for (position, timestamp) in [(Position::Beginning, -2), (Position::End, -1), (Position::Timestamp(55), 55)] {
         let mut mock = MockCluster::ready(&[2], |_| {});
