@@ -509,7 +509,7 @@ impl Session<'_> {
         let mut changed = Vec::new();
         for (pair, (_, copy)) in self.pairs.iter().zip(offsets) {
             // Compaction can remove tombstones and markers before they are copied, also after an earlier --verify.
-            let is_needed = pair.is_compacted || !self.options.skip_verify;
+            let is_needed = pair.tombstone_retention_ms.is_some() || !self.options.skip_verify;
             if is_needed && self.verified.get(&pair.target) != Some(&copy.stable) {
                 changed.push((pair, copy.stable));
             }

@@ -8,14 +8,14 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use corelog_client::client::ClientConfig;
 use corelog_client::driver::Driver;
-use corelog_client::log_copy::{self, Partition};
+use corelog_client::log_copy::{self, FetchOptions, Partition};
 use corelog_client::transactional_producer::{TransactionConfig, TransactionalProducer};
 use corelog_harness::broker::{binary, http_get, previous_binary};
 use corelog_harness::cluster::Cluster as Nodes;
 use corelog_harness::{poll, wait_until};
 use corelog_wire::api::list_offsets::LATEST_TIERED_TIMESTAMP;
 use corelog_wire::ids::TopicId;
-use corelog_wire::record_batch::NewRecord;
+use corelog_wire::record_batch::{NewRecord, batches};
 
 use super::migrate::{Running, commit, offsets, produce, records};
 use super::transactions::Producer;
@@ -262,7 +262,71 @@ fn planned_round_trip_copies_only_new_records() {
     assert!(set(&east, "refused").err.contains("read-only"));
     mirror(Some(&west), &east, "--cutover --idle 10ms");
     assert_eq!(values(&east, "t"), ["common", "new"]);
+    east.assert_fails(&["mirror", "--fail-over"], 1, "must name the standby");
     assert_eq!(mirror(Some(&east), &west, "--fail-back --idle 10ms"), "1 topic can follow the source\n");
+}
+
+fn first_batch_offset(cluster: &Cluster, topic: &str) -> Option<i64> {
+    let mut driver = Driver::new(ClientConfig::new(vec![cluster.bootstrap.parse().unwrap()]));
+    driver.client_mut().0.track_topic(topic);
+    let topic_id = driver.until(WAIT_MAX, |client| client.metadata().topic_id(topic)).unwrap();
+    let partition = Partition { topic: topic.into(), topic_id, index: 0 };
+    let options = FetchOptions { max_bytes: 1, max_wait_ms: 0, read_committed: false };
+    let response = driver.call(log_copy::fetch(vec![(partition.clone(), 0)], options)).unwrap();
+    let chunk = log_copy::decode_fetch(&response, &[partition]).unwrap().remove(0).unwrap();
+    Some(batches(&chunk.records).next()?.unwrap().base_offset())
+}
+
+#[test]
+#[ignore = "full tier"]
+fn transaction_whose_marker_was_compacted_away_stops_the_partition() {
+    let [source, target] = [(); 2].map(|()| Cluster::spawn(&words(SMALL)));
+    source.run_ok(&words(
+        "topic create t --config cleanup.policy=compact --config segment.ms=100 \
+         --config min.cleanable.dirty.ratio=0.01 --config delete.retention.ms=100",
+    ));
+    let uncommitted = |cluster: &Cluster| cluster.run(&words("consume t --exit --isolation read_uncommitted")).out;
+    let mut producer = Producer::new(&source, "t");
+    producer.write_keyed(Some(b"a"), "aborted");
+    let service = Mirror::start(&source, &target);
+    wait_until("the open transaction", || uncommitted(&target) == "aborted\n");
+    drop(service);
+
+    // The abort marker has offset 1.
+    producer.end(false);
+    producer.write_keyed(Some(b"b"), "committed");
+    producer.end(true);
+    wait_until("the removal of the marker", || {
+        source.run_ok_with(&words("produce t --key-separator :"), b"c:filler\n");
+        first_batch_offset(&source, "t") == Some(2)
+    });
+
+    let service = Mirror::start(&source, &target);
+    service.await_log("t-0 may have lost the end of the transaction at offset 0");
+    wait_until("the alert", || service.metric("problems") == Some(1.0));
+    mirror(None, &target, "--fail-over");
+    assert_eq!(values(&target, "t"), [""; 0]);
+}
+
+#[test]
+fn fail_back_fences_the_open_transactions_of_its_topics() {
+    let [east, west] = [(); 2].map(|()| Cluster::spawn(&words(SMALL)));
+    produce(&east, "t", 0..1);
+    mirror(Some(&east), &west, "--verify");
+    mirror(None, &west, "--fail-over");
+
+    produce(&east, "local", 0..1);
+    let [mut stale, mut local] = ["t", "local"].map(|topic| Producer::new(&east, topic));
+    stale.write("open");
+    local.write("open");
+    let output = mirror(Some(&west), &east, "--fail-back --idle 10ms");
+    assert_eq!(output.matches("aborted its open transaction").count(), 1, "{output}");
+
+    let error = stale.commit_error();
+    assert!(error.contains("PRODUCER_FENCED"), "{error}");
+    local.end(true);
+    assert_eq!(values(&east, "t"), ["0"]);
+    assert_eq!(saved(&east, "t", &output), [""; 0]);
 }
 
 #[test]

@@ -23,13 +23,22 @@ impl Producer {
     }
 
     pub(crate) fn write(&mut self, value: &str) {
+        self.write_keyed(None, value);
+    }
+
+    pub(crate) fn write_keyed(&mut self, key: Option<&[u8]>, value: &str) {
         let timestamp = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
-        self.0.send([(0, NewRecord { timestamp, value: Some(value.as_bytes()), ..Default::default() })]).unwrap();
+        self.0.send([(0, NewRecord { timestamp, key, value: Some(value.as_bytes()), ..Default::default() })]).unwrap();
     }
 
     pub(crate) fn end(&mut self, is_commit: bool) {
         let result = if is_commit { self.0.commit() } else { self.0.abort() };
         result.unwrap();
+    }
+
+    /// Returns the error of a commit that must fail.
+    pub(crate) fn commit_error(&mut self) -> String {
+        self.0.commit().unwrap_err().to_string()
     }
 }
 

@@ -379,6 +379,10 @@ impl Copier {
             return Ok(None);
         };
 
+        if !copied.is_empty() && chunk.log_start <= copied.end && has_gap(copied.end, &batches) {
+            logs::check_no_marker_missed(&mut self.source, &mut self.target, &cursor.pair)?;
+        }
+
         cursor.served_at = Some(Instant::now());
         let end = batches.last().map_or(copied.end.max(header.log_start), RecordBatch::next_offset);
         Ok(Some(Import {
@@ -455,6 +459,12 @@ impl Copier {
         }
         Ok(())
     }
+}
+
+/// Returns whether `batches` skip an offset from `from` on.
+fn has_gap(from: i64, batches: &[RecordBatch<'_>]) -> bool {
+    let expected = std::iter::once(from).chain(batches.iter().map(RecordBatch::next_offset));
+    batches.iter().zip(expected).any(|(batch, expected)| batch.base_offset() > expected)
 }
 
 /// Returns the import that a fetch result requires for a target log with the offsets `copied`, if any.

@@ -10,6 +10,7 @@ use corelog_wire::record_batch::{
 };
 
 use super::remote::{Error, PartitionError, Remote, Result, SizeLimit};
+use super::topics::Pair;
 
 /// Returns the Unix time in milliseconds.
 pub(super) fn now_ms() -> i64 {
@@ -83,6 +84,31 @@ pub(super) fn abort_transactions(target: &mut Remote, logs: &[LogEnd]) -> Result
         entries.push((log.partition.clone(), records));
     }
     import(target, entries).into_iter().try_for_each(|result| result.map(drop))
+}
+
+/// Fails if compaction in the source may have removed the marker of a transaction that is open in the copy. The producer's
+/// next marker would then decide it, and could commit aborted records.
+///
+/// A marker is removed `delete.retention.ms` after all batches of its transaction.
+pub(super) fn check_no_marker_missed(source: &mut Remote, target: &mut Remote, pair: &Pair) -> Result<()> {
+    let Some(retention_ms) = pair.tombstone_retention_ms else { return Ok(()) };
+    let entries = vec![(pair.target.clone(), ())];
+    let mut open =
+        target.scatter(entries, SizeLimit::NONE, log_copy::describe_producers, log_copy::decode_open_transactions);
+    let open = open.remove(0).map_err(|failure| failure.error)?;
+
+    for producer in open.iter().filter(|it| now_ms().saturating_sub(it.last_timestamp) >= retention_ms) {
+        let start = producer.current_txn_start_offset;
+        let chunk = fetch(source, &pair.source, start, 1)?.unwrap_or_default();
+        if first_batch(&chunk).is_none_or(|batch| batch.base_offset() > start) {
+            return Err(source.fatal(format_args!(
+                "{} may have lost the end of the transaction at offset {start} to compaction before it was copied; \
+                 delete the topic from the target to copy it anew",
+                pair.source
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Fetches at least one batch from `offset` on, if there is any. Returns `None` if the offset is out of range.

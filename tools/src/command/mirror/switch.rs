@@ -2,9 +2,12 @@
 //!
 //! Both change only the target. A topic whose partitions are offline does not delay the others.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use corelog_client::transactional_producer::{TransactionConfig, TransactionalProducer};
+use corelog_client::transactions;
+use corelog_wire::error_code::ErrorCode;
 use corelog_wire::mirror::{MirrorState, Phase};
 
 use super::logs::{self, LogEnd, now_ms};
@@ -69,6 +72,10 @@ pub(super) fn fail_over(planner: &Planner, target: &mut Remote) -> Result<()> {
         refusals.push(format!("topic {name} has only begun to fail back; see docs/mirroring.md"));
     }
     let failed_over: Vec<_> = topics.values().filter(|topic| topic.state.phase == Phase::FailedOver).collect();
+    if failed_over.is_empty() && refusals.is_empty() {
+        return Err(target.fatal("all mirrored topics were cut over; --bootstrap must name the standby"));
+    }
+
     let mut lines = Vec::new();
     for topic in &failed_over {
         for (index, fork) in topic.state.forks.iter().enumerate().filter(|(_, fork)| fork.open > 0) {
@@ -93,7 +100,10 @@ fn fail_back_refusal(primary: &Described, former: &Described) -> Option<&'static
              only if they moved, swap --from and --bootstrap",
         )
     } else if !was_copied {
-        Some("of the source was not copied from the target")
+        Some(
+            "of the source was not copied from the target, so the target's records are not saved; \
+             consume those that you need before you delete it there",
+        )
     } else if primary.is_active {
         Some("has not been failed over or cut over to the source")
     } else if former.is_active {
@@ -177,6 +187,7 @@ pub(super) fn fail_back(planner: &Planner, source: &mut Remote, target: &mut Rem
             } else if let Some(reason) = fail_back_refusal(primary, former) {
                 refusals.push(format!("topic {name} {reason}"));
             } else if is_dry_run {
+                following += 1;
                 let offsets = count(offsets_beyond_forks(target, primary, former)?, "offset");
                 lines.push(format!("topic {name} of the target would become read-only, and lose its last {offsets}"));
             } else {
@@ -192,11 +203,50 @@ pub(super) fn fail_back(planner: &Planner, source: &mut Remote, target: &mut Rem
         }
 
         alter_configs(target, changes)?;
+        let saving = switching.iter().filter(|(former, _)| former.state.phase == Phase::Saving);
+        fence_producers(target, &saving.map(|(former, _)| &*former.description.name).collect())?;
         advance(Some(source), target, &switching)?;
         known = Some(primaries);
         Ok(None)
     })?;
     check_refusals(&refusals)
+}
+
+/// Fences the producers whose open transactions include one of the read-only `topics`.
+///
+/// The truncation aborts their records only in the logs. The coordinator would still commit the rest of such a transaction.
+fn fence_producers(target: &mut Remote, topics: &BTreeSet<&str>) -> Result<()> {
+    if topics.is_empty() {
+        return Ok(());
+    }
+
+    for broker in target.describe()?.brokers {
+        let call = transactions::list_transactions(broker.id, vec!["Ongoing".to_owned()]);
+        let listed = target.call(call, transactions::decode_list_transactions)?;
+        target.check("transactions", listed.as_ref().err().copied().unwrap_or(ErrorCode::NONE))?;
+
+        for id in listed.into_iter().flatten().map(|listed| listed.id) {
+            let call = transactions::describe_transaction(broker.id, id.as_str().into());
+            let transaction = match target.call(call, transactions::decode_describe_transaction)? {
+                Ok(transaction) => transaction,
+                // The id has expired or moved to another coordinator since it was listed.
+                Err(error) => return Err(target.transient(format_args!("transactional id {id}: {error}"))),
+            };
+            let Some((topic, _)) = transaction.partitions.iter().find(|(topic, _)| topics.contains(&**topic)) else {
+                continue;
+            };
+
+            let config = TransactionConfig {
+                transaction_timeout: Duration::from_millis(transaction.timeout_ms.unsigned_abs().into()),
+                request_timeout: target.timeout(),
+                ..TransactionConfig::new(&id, topic)
+            };
+            TransactionalProducer::start(target.duplicate().driver, config)
+                .map_err(|error| target.fatal(format_args!("cannot fence transactional id {id}: {error}")))?;
+            print([format!("transactional id {id}: aborted its open transaction")])?;
+        }
+    }
+    Ok(())
 }
 
 /// Takes one step for each topic of the target whose logs can be read. Each comes with its new primary, if it fails back.

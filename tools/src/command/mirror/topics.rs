@@ -65,7 +65,7 @@ pub(super) struct Topic {
     changes: Vec<ConfigChange>,
     /// The target's.
     mirror: MirrorState,
-    is_compacted: bool,
+    tombstone_retention_ms: Option<i64>,
 }
 
 /// A partition that is being copied.
@@ -73,7 +73,8 @@ pub(super) struct Topic {
 pub(super) struct Pair {
     pub(super) source: Partition,
     pub(super) target: Partition,
-    pub(super) is_compacted: bool,
+    /// The source's `delete.retention.ms`, if it is compacted.
+    pub(super) tombstone_retention_ms: Option<i64>,
     /// The target's mirror epoch.
     pub(super) epoch: u32,
 }
@@ -133,8 +134,10 @@ pub(super) fn value_of<'a>(entries: &'a [ConfigEntry], key: &str) -> &'a str {
     entries.iter().find(|entry| entry.name == key).and_then(|entry| entry.value.as_deref()).unwrap_or_default()
 }
 
-fn is_compacted(entries: &[ConfigEntry]) -> bool {
-    value_of(entries, "cleanup.policy").contains("compact")
+/// Returns a topic's `delete.retention.ms`, if it is compacted.
+fn tombstone_retention_ms(entries: &[ConfigEntry]) -> Option<i64> {
+    let is_compacted = value_of(entries, "cleanup.policy").contains("compact");
+    is_compacted.then(|| value_of(entries, "delete.retention.ms").parse().unwrap_or(0))
 }
 
 /// Returns whether all these topics of the target still follow their source.
@@ -234,14 +237,13 @@ impl Planner {
                 continue;
             }
 
-            let retention_ms = value_of(entries, "delete.retention.ms").parse().unwrap_or(0);
             let topic = Described {
                 identity: format!("{cluster}:{}", description.id),
                 description,
                 source: source.to_owned(),
                 is_active,
                 state,
-                tombstone_retention_ms: is_compacted(entries).then_some(retention_ms),
+                tombstone_retention_ms: tombstone_retention_ms(entries),
             };
             all.insert(topic.description.name.clone(), topic);
         }
@@ -389,7 +391,7 @@ impl Planner {
             plan.topics.push(Topic {
                 replication_factor,
                 changes: config_changes(current, &configs),
-                is_compacted: is_compacted(entries),
+                tombstone_retention_ms: tombstone_retention_ms(entries),
                 mirror: migration.mirror,
                 source,
                 target: existing,
@@ -399,7 +401,8 @@ impl Planner {
             });
         }
         if !conflicts.is_empty() {
-            let remedy = "delete these topics from the target, or leave them out with --exclude";
+            let remedy =
+                "delete these topics from the target if their records are not needed, or leave them out with --exclude";
             plan.problems.insert(format!("topic {}; {remedy}", conflicts.join("; topic ")));
         }
         if !self.is_standing {
@@ -561,7 +564,8 @@ impl Plan {
         for topic in self.in_state(State::Copying) {
             let Some(target) = &topic.target else { continue };
             for (source, target) in partitions_of(&topic.source).into_iter().zip(partitions_of(target)) {
-                pairs.push(Pair { source, target, is_compacted: topic.is_compacted, epoch: topic.mirror.epoch });
+                let tombstone_retention_ms = topic.tombstone_retention_ms;
+                pairs.push(Pair { source, target, tombstone_retention_ms, epoch: topic.mirror.epoch });
             }
         }
         pairs

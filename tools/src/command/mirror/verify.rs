@@ -86,7 +86,8 @@ fn verify_partition(remotes: &mut [Remote; 2], pair: &Pair, end: i64, bytes: &At
     };
     let [source, target] = remotes;
     let mut readers = [Reader::new(source, &pair.source, end), Reader::new(target, &pair.target, end)];
-    let mut comparison = Comparison { is_compacted: pair.is_compacted, ..Comparison::default() };
+    let is_compacted = pair.tombstone_retention_ms.is_some();
+    let mut comparison = Comparison { is_compacted, ..Comparison::default() };
 
     // Merge both logs by base offset.
     loop {
@@ -97,7 +98,7 @@ fn verify_partition(remotes: &mut [Remote; 2], pair: &Pair, end: i64, bytes: &At
             for reader in &mut readers {
                 reader.seek(start);
             }
-            comparison = Comparison { is_compacted: pair.is_compacted, from: start, ..Comparison::default() };
+            comparison = Comparison { is_compacted, from: start, ..Comparison::default() };
             continue;
         }
 
