@@ -24,6 +24,8 @@ use super::*;
 const SMALL: &str = "--set offsets.topic.num.partitions=1 --set transaction.state.log.num.partitions=1 \
                      --set log.cleaner.backoff.ms=100";
 
+const HOUR_MS: i64 = 3_600_000;
+
 /// An instance of the service.
 struct Mirror {
     process: Running,
@@ -266,46 +268,68 @@ fn planned_round_trip_copies_only_new_records() {
     assert_eq!(mirror(Some(&east), &west, "--fail-back --idle 10ms"), "1 topic can follow the source\n");
 }
 
-fn first_batch_offset(cluster: &Cluster, topic: &str) -> Option<i64> {
+fn batch_offset(cluster: &Cluster, topic: &str, from: i64) -> Option<i64> {
     let mut driver = Driver::new(ClientConfig::new(vec![cluster.bootstrap.parse().unwrap()]));
     driver.client_mut().0.track_topic(topic);
     let topic_id = driver.until(WAIT_MAX, |client| client.metadata().topic_id(topic)).unwrap();
     let partition = Partition { topic: topic.into(), topic_id, index: 0 };
     let options = FetchOptions { max_bytes: 1, max_wait_ms: 0, read_committed: false };
-    let response = driver.call(log_copy::fetch(vec![(partition.clone(), 0)], options)).unwrap();
+    let response = driver.call(log_copy::fetch(vec![(partition.clone(), from)], options)).unwrap();
     let chunk = log_copy::decode_fetch(&response, &[partition]).unwrap().remove(0).unwrap();
     Some(batches(&chunk.records).next()?.unwrap().base_offset())
+}
+
+/// Returns a source and its copy, whose mirror stopped in a transaction at offset 2. The source has aborted it, and compacted
+/// its log up to `first_offset`. The timestamp of its record is `skew_ms` ahead.
+fn outage_in_a_transaction(delete_retention_ms: i64, skew_ms: i64, first_offset: i64) -> [Cluster; 2] {
+    let [source, target] = [(); 2].map(|()| Cluster::spawn(&words(SMALL)));
+    source.run_ok(&words(&format!(
+        "topic create t --config cleanup.policy=compact --config segment.ms=100 \
+         --config min.cleanable.dirty.ratio=0.01 --config delete.retention.ms={delete_retention_ms}",
+    )));
+    let mut producer = Producer::new(&source, "t");
+    producer.write_keyed(Some(b"a"), "old", 0);
+    producer.end(true);
+    producer.write_keyed(Some(b"b"), "aborted", skew_ms);
+
+    let service = Mirror::start(&source, &target);
+    let uncommitted = || target.run(&words("consume t --exit --isolation read_uncommitted")).out;
+    wait_until("the open transaction", || uncommitted() == "old\naborted\n");
+    drop(service);
+
+    // The abort marker has offset 3, and the next commit marker offset 6.
+    producer.end(false);
+    for value in ["replaced", "new"] {
+        producer.write_keyed(Some(b"a"), value, 0);
+    }
+    producer.end(true);
+    wait_until("compaction", || {
+        source.run_ok_with(&words("produce t --key-separator :"), b"c:filler\n");
+        batch_offset(&source, "t", 2) == Some(first_offset) && batch_offset(&source, "t", 4) == Some(5)
+    });
+    [source, target]
+}
+
+#[test]
+#[ignore = "full tier"]
+fn transaction_with_old_timestamps_is_followed_across_compaction() {
+    let [source, target] = outage_in_a_transaction(HOUR_MS, -2 * HOUR_MS, 3);
+
+    let _service = Mirror::start(&source, &target);
+    wait_until("the next transaction", || values(&target, "t").contains(&"new".to_owned()));
+    assert!(!values(&target, "t").contains(&"aborted".to_owned()));
 }
 
 #[test]
 #[ignore = "full tier"]
 fn transaction_whose_marker_was_compacted_away_stops_the_partition() {
-    let [source, target] = [(); 2].map(|()| Cluster::spawn(&words(SMALL)));
-    source.run_ok(&words(
-        "topic create t --config cleanup.policy=compact --config segment.ms=100 \
-         --config min.cleanable.dirty.ratio=0.01 --config delete.retention.ms=100",
-    ));
-    let uncommitted = |cluster: &Cluster| cluster.run(&words("consume t --exit --isolation read_uncommitted")).out;
-    let mut producer = Producer::new(&source, "t");
-    producer.write_keyed(Some(b"a"), "aborted");
-    let service = Mirror::start(&source, &target);
-    wait_until("the open transaction", || uncommitted(&target) == "aborted\n");
-    drop(service);
-
-    // The abort marker has offset 1.
-    producer.end(false);
-    producer.write_keyed(Some(b"b"), "committed");
-    producer.end(true);
-    wait_until("the removal of the marker", || {
-        source.run_ok_with(&words("produce t --key-separator :"), b"c:filler\n");
-        first_batch_offset(&source, "t") == Some(2)
-    });
+    let [source, target] = outage_in_a_transaction(100, HOUR_MS / 2, 5);
 
     let service = Mirror::start(&source, &target);
-    service.await_log("t-0 may have lost the end of the transaction at offset 0");
+    service.await_log("t-0 may have lost the end of the transaction at offset 2");
     wait_until("the alert", || service.metric("problems") == Some(1.0));
     mirror(None, &target, "--fail-over");
-    assert_eq!(values(&target, "t"), [""; 0]);
+    assert_eq!(values(&target, "t"), ["old"]);
 }
 
 #[test]

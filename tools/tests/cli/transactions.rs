@@ -23,11 +23,12 @@ impl Producer {
     }
 
     pub(crate) fn write(&mut self, value: &str) {
-        self.write_keyed(None, value);
+        self.write_keyed(None, value, 0);
     }
 
-    pub(crate) fn write_keyed(&mut self, key: Option<&[u8]>, value: &str) {
-        let timestamp = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64;
+    /// Writes a record whose timestamp is `skew_ms` ahead of the clock.
+    pub(crate) fn write_keyed(&mut self, key: Option<&[u8]>, value: &str, skew_ms: i64) {
+        let timestamp = std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as i64 + skew_ms;
         self.0.send([(0, NewRecord { timestamp, key, value: Some(value.as_bytes()), ..Default::default() })]).unwrap();
     }
 

@@ -380,7 +380,7 @@ impl Copier {
         };
 
         if !copied.is_empty() && chunk.log_start <= copied.end && has_gap(copied.end, &batches) {
-            logs::check_no_marker_missed(&mut self.source, &mut self.target, &cursor.pair)?;
+            logs::check_no_marker_missed(&mut self.source, &mut self.target, &cursor.pair, &copied)?;
         }
 
         cursor.served_at = Some(Instant::now());

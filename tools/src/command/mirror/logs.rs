@@ -1,5 +1,7 @@
 //! Blocking reads and imports outside the copying threads.
 
+use std::ops::Range;
+
 use corelog_client::log_copy::{self, Chunk, FetchOptions, Partition};
 use corelog_wire::api::describe_producers::ProducerState;
 use corelog_wire::error_code::ErrorCode;
@@ -11,6 +13,11 @@ use corelog_wire::record_batch::{
 
 use super::remote::{Error, PartitionError, Remote, Result, SizeLimit};
 use super::topics::Pair;
+
+/// How far before an open transaction the search for a recent marker starts.
+const MARKER_SEARCH_OFFSETS: i64 = 10_000;
+/// The bytes that this search fetches at a time.
+const MARKER_SEARCH_BYTES: i32 = 1 << 20;
 
 /// Returns the Unix time in milliseconds.
 pub(super) fn now_ms() -> i64 {
@@ -36,7 +43,7 @@ impl LogEnd {
 }
 
 /// Sends imports, and returns the offsets of each log.
-pub(super) fn import(target: &mut Remote, entries: Vec<(Partition, Vec<u8>)>) -> Vec<Result<std::ops::Range<i64>>> {
+pub(super) fn import(target: &mut Remote, entries: Vec<(Partition, Vec<u8>)>) -> Vec<Result<Range<i64>>> {
     let results = target.scatter(entries, SizeLimit::NONE, log_copy::import, log_copy::decode_import);
     let classify = |PartitionError { code, error }| match code {
         // The leader has another mirror epoch, so one side has yet to learn of a change.
@@ -86,29 +93,58 @@ pub(super) fn abort_transactions(target: &mut Remote, logs: &[LogEnd]) -> Result
     import(target, entries).into_iter().try_for_each(|result| result.map(drop))
 }
 
-/// Fails if compaction in the source may have removed the marker of a transaction that is open in the copy. The producer's
-/// next marker would then decide it, and could commit aborted records.
+/// Fails if compaction in the source may have removed the marker of a transaction that is open in the copy, which has the
+/// offsets `copied`. The producer's next marker would then decide it, and could commit aborted records.
 ///
-/// A marker is removed `delete.retention.ms` after all batches of its transaction.
-pub(super) fn check_no_marker_missed(source: &mut Remote, target: &mut Remote, pair: &Pair) -> Result<()> {
+/// A marker is removed `delete.retention.ms` after all batches of its transaction. Clients choose the timestamps of those,
+/// so the age of the missing marker is bounded by that of a copied one, which a broker wrote earlier.
+pub(super) fn check_no_marker_missed(
+    source: &mut Remote,
+    target: &mut Remote,
+    pair: &Pair,
+    copied: &Range<i64>,
+) -> Result<()> {
     let Some(retention_ms) = pair.tombstone_retention_ms else { return Ok(()) };
     let entries = vec![(pair.target.clone(), ())];
     let mut open =
         target.scatter(entries, SizeLimit::NONE, log_copy::describe_producers, log_copy::decode_open_transactions);
     let open = open.remove(0).map_err(|failure| failure.error)?;
 
-    for producer in open.iter().filter(|it| now_ms().saturating_sub(it.last_timestamp) >= retention_ms) {
-        let start = producer.current_txn_start_offset;
-        let chunk = fetch(source, &pair.source, start, 1)?.unwrap_or_default();
-        if first_batch(&chunk).is_none_or(|batch| batch.base_offset() > start) {
-            return Err(source.fatal(format_args!(
-                "{} may have lost the end of the transaction at offset {start} to compaction before it was copied; \
-                 delete the topic from the target to copy it anew",
-                pair.source
-            )));
+    // A transaction that still has its first batch also has its marker.
+    let starts: Vec<_> = open.iter().map(|it| (pair.source.clone(), it.current_txn_start_offset)).collect();
+    let chunks = fetch_each(source, &starts, 1)?;
+    let compacted = starts.iter().zip(chunks).find(|((_, start), chunk)| {
+        chunk.as_ref().and_then(first_batch).is_none_or(|batch| batch.base_offset() > *start)
+    });
+    let Some((&(_, start), _)) = compacted else { return Ok(()) };
+
+    let searched = (start - MARKER_SEARCH_OFFSETS).max(copied.start)..copied.end;
+    if has_marker_after(target, &pair.target, searched, now_ms().saturating_sub(retention_ms))? {
+        return Ok(());
+    }
+    Err(source.fatal(format_args!(
+        "{} may have lost the end of the transaction at offset {start} to compaction before it was copied; \
+         delete the topic from the target to copy it anew",
+        pair.source
+    )))
+}
+
+/// Returns whether a transaction marker at one of `offsets` was written after the Unix time `time_ms`.
+fn has_marker_after(remote: &mut Remote, partition: &Partition, mut offsets: Range<i64>, time_ms: i64) -> Result<bool> {
+    while !offsets.is_empty() {
+        let chunk = fetch(remote, partition, offsets.start, MARKER_SEARCH_BYTES)?;
+        let Some(chunk) = chunk.filter(|chunk| first_batch(chunk).is_some()) else {
+            return Err(remote.transient(format_args!("the offsets of {partition} are changing")));
+        };
+
+        for batch in batches(&chunk.records).map_while(std::result::Result::ok) {
+            if batch.attributes().is_control() && batch.max_timestamp() > time_ms && batch.base_offset() < offsets.end {
+                return Ok(true);
+            }
+            offsets.start = batch.next_offset();
         }
     }
-    Ok(())
+    Ok(false)
 }
 
 /// Fetches at least one batch from `offset` on, if there is any. Returns `None` if the offset is out of range.
