@@ -31,6 +31,7 @@ use crate::log::producer_state::{BatchKind, LastWrite, Producer, ProducerBatch, 
 use crate::log::segment::{AppendedToSegment, Hole, Segment};
 use crate::log::tail::{Batch, ChunkPool, Tail};
 use crate::log::unstable::UnstableMarkers;
+use crate::read::{file_len, segment_for};
 use crate::{AckPoint, FlushPoint, JournalWatermarks, PartitionId, Slices, paths};
 
 /// Maximum size of one write-back job, for fairness between partitions.
@@ -798,6 +799,18 @@ impl PartitionLog {
     #[inline]
     pub fn is_read_from_journal(&self, offset: Offset) -> bool {
         self.backlog.spans().front().is_some_and(|first| first.offset <= offset) && !self.is_cached(offset)
+    }
+
+    /// Returns the size in bytes of the local segment file that a read from `offset` goes to, if it does go to one.
+    #[inline]
+    pub fn segment_file_bytes(&self, offset: Offset) -> Option<u64> {
+        if self.is_cached(offset) || offset < self.log_start {
+            return None;
+        }
+
+        let segment = segment_for(self, offset).base_offset;
+        let first = offset.max(segment);
+        (!self.is_cached(first) && !self.is_read_from_journal(first)).then(|| file_len(self, segment))
     }
 
     /// Returns the bytes between `from` and `bound`: exact within one cached segment, otherwise an upper estimate.

@@ -146,6 +146,12 @@ impl ReplicaHandle<'_> {
         self.log.is_read_from_journal(offset)
     }
 
+    /// Returns the size in bytes of the local segment file that a read from `offset` goes to, if it does go to one.
+    #[inline]
+    pub fn segment_file_bytes(self, offset: Offset) -> Option<u64> {
+        self.log.segment_file_bytes(offset)
+    }
+
     /// Estimates the bytes of the batches in `from..end`.
     #[inline]
     pub fn available_bytes(self, from: Offset, end: Offset) -> u64 {

@@ -679,10 +679,14 @@ impl DelayedFetch {
             let owner = ReadOwner::Request;
             let mut request = ReadRequest { from, end, max_bytes: limit, min_one_batch, zero_copy, owner, pool: None };
 
-            // The batches of all partitions are interleaved in the journal, so reading a few at a time would repeat the work.
-            if cx.partitions.replica(id).is_read_from_journal(from)
+            let replica = cx.partitions.replica(id);
+            if let Some(file_bytes) = replica.segment_file_bytes(from) {
+                // A read ends with its file. If more were reserved, a small one would use up the limit of the other partitions.
+                request.max_bytes = limit.min(usize::try_from(file_bytes).unwrap_or(usize::MAX));
+            } else if replica.is_read_from_journal(from)
                 && let Some(pool) = pool.get_or_insert_with(|| self.journal_pool(cx, index, remaining))
             {
+                // The batches of all partitions are interleaved in the journal, so reading a few at a time would repeat the work.
                 request.max_bytes = usize::try_from(requested.max_bytes).unwrap_or(0);
                 pool.add(&mut request);
                 request.max_bytes = request.max_bytes.min(limit);

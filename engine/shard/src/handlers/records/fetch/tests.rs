@@ -535,6 +535,23 @@ fn reads_from_disk_and_memory_are_joined() {
 }
 
 #[test]
+fn small_segment_leaves_the_limit_to_other_partitions() {
+    let mut fetcher = Fetcher::new();
+    for partition in 0..2 {
+        for value in ["a", &filler(), &filler()] {
+            fetcher.write("t", partition, &[value]);
+        }
+    }
+    fetcher.restart();
+    fetcher.max_bytes = 1_000;
+
+    fetcher.send(&[PartitionRequest::default(), PartitionRequest { partition: 1, ..Default::default() }]);
+    fetcher.host.commit();
+    let (_, _, responses) = fetcher.response();
+    assert_eq!((&responses[0].batches[..], &responses[1].batches[..]), (&[(0, 0)][..], &[(0, 0)][..]));
+}
+
+#[test]
 fn partitions_in_the_journal_advance_together_within_the_limit() {
     const PARTITIONS: i32 = 8;
     let mut fetcher = Fetcher::with_host(TestBroker::with(|config| {
