@@ -284,7 +284,7 @@ fn batch_offset(cluster: &Cluster, topic: &str, from: i64) -> Option<i64> {
 fn outage_in_a_transaction(delete_retention_ms: i64, skew_ms: i64, first_offset: i64) -> [Cluster; 2] {
     let [source, target] = [(); 2].map(|()| Cluster::spawn(&words(SMALL)));
     source.run_ok(&words(&format!(
-        "topic create t --config cleanup.policy=compact --config segment.ms=100 \
+        "topic create t --config cleanup.policy=compact --config max.compaction.lag.ms=100 \
          --config min.cleanable.dirty.ratio=0.01 --config delete.retention.ms={delete_retention_ms}",
     )));
     let mut producer = Producer::new(&source, "t");
