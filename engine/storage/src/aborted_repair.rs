@@ -22,7 +22,7 @@ use crate::log::directory_lock::{Holder, LockToken};
 use crate::log::partition_log::PartitionLog;
 use crate::log::producer_snapshot;
 use crate::log::producer_state::{LastWrite, ProducerBatch, ProducerState};
-use crate::read::{ReadContext, file_len};
+use crate::read::ReadContext;
 use crate::submit::{Io, opened_files};
 use crate::{PartitionId, paths};
 
@@ -209,7 +209,7 @@ impl AbortedRebuild {
             RebuildStage::Snapshot => read("snapshot", OpenMode::READ_BUFFERED, 0, CHUNK_BYTES),
             RebuildStage::Batches { position, len } => {
                 let offset = position - position % block;
-                let end = file_len(log, self.file.segment).min(position + len);
+                let end = log.file_len(self.file.segment).min(position + len);
                 read("log", OpenMode::READ, offset, end.next_multiple_of(block) - offset)
             }
             // Write-back may have appended entries since the job began, so the length stays.
@@ -229,7 +229,7 @@ impl AbortedRebuild {
     /// Applies the batches in `data`, the result of reading `len` bytes at `start`. Returns the next stage.
     fn scan(&mut self, log: &PartitionLog, start: u64, len: u64, mut data: &[u8]) -> Result<RebuildStage, String> {
         let mut position = start;
-        let end = file_len(log, self.file.segment);
+        let end = log.file_len(self.file.segment);
         let offsets = self.file.segment.0..log.flushed.offset.0;
         while position < end && self.entries.len() < self.file.summary.count as usize {
             let batch = match RecordBatch::split_from(data) {

@@ -314,7 +314,7 @@ impl Reads {
         let ReadRequest { from, end, max_bytes, min_one_batch, zero_copy, owner, pool } = request;
         let id = self.new_id(owner);
         let purpose = Purpose::Fetch { from, max_bytes, min_one_batch };
-        let mut job = ReadJob::new(id, partition, purpose, end, segment_for(partition, from).base_offset);
+        let mut job = ReadJob::new(id, partition, purpose, end, partition.segment_for(from).base_offset);
         job.is_zero_copy = zero_copy;
         job.pool = pool;
         job.is_follower = owner.is_copy();
@@ -558,7 +558,7 @@ impl Reads {
         match job.purpose {
             Purpose::Fetch { from, .. } if from < p.log_start => finish_deleted(p, &job, from, cx.events),
             Purpose::Fetch { from, .. } => {
-                job.segment = segment_for(p, from).base_offset;
+                job.segment = p.segment_for(from).base_offset;
                 let from = from.max(job.segment);
                 self.continue_fetch(p, job, from, cx);
             }
@@ -683,7 +683,7 @@ impl Reads {
     ) {
         // Entries written during the read are neither in its result nor in memory, so it must be repeated.
         if !self.outdated.remove(&op) {
-            let index = SegmentIndex::from_files(files, flushed_len(p, job.segment));
+            let index = SegmentIndex::from_files(files, p.flushed_len(job.segment));
             if is_corrupt(p, job.segment, &index) {
                 self.suspects.push((p.id(), job.segment));
             }
@@ -908,35 +908,14 @@ fn data_step(
     block: usize,
 ) -> (Step, usize) {
     let block = block as u64;
-    let on_disk = file_len(p, segment);
+    let on_disk = p.file_len(segment);
     // In-memory index entries may point past the file. The read is then empty and the search continues in the tail.
     let offset = position.min(on_disk) / block * block;
     let len = ((position + len).min(on_disk).next_multiple_of(block) - offset) as usize;
     (Step::Read { file, offset, len }, len)
 }
 
-/// Returns the first non-empty segment that ends after `from`, skipping gaps and segments emptied by compaction.
-pub(crate) fn segment_for(p: &PartitionLog, from: Offset) -> &Segment {
-    let at = p.segment_of(from);
-    let found = p.segments.range(at..).find(|s| s.next_offset > from && s.len > 0);
-    found.unwrap_or(&p.segments[at])
-}
-
 /// Whether the partition no longer has the segment that begins at `base_offset`.
 fn is_deleted(p: &PartitionLog, base_offset: Offset) -> bool {
     p.segments[p.segment_of(base_offset)].base_offset != base_offset
-}
-
-/// Bytes of whole batches that the file of a segment holds.
-pub(crate) fn file_len(p: &PartitionLog, base_offset: Offset) -> u64 {
-    match p.backlog.spans().front() {
-        Some(first) if first.segment == base_offset => first.start.into(),
-        Some(first) if first.segment < base_offset => 0,
-        Some(_) | None => flushed_len(p, base_offset),
-    }
-}
-
-/// Bytes of whole batches that the file of a segment and the backlog hold.
-pub(crate) fn flushed_len(p: &PartitionLog, base_offset: Offset) -> u64 {
-    if base_offset == p.flushed.segment { p.flushed.offset_position } else { p.segments[p.segment_of(base_offset)].len }
 }

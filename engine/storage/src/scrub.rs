@@ -29,7 +29,7 @@ use crate::log::aborted_search::AbortedFile;
 use crate::log::partition_log::PartitionLog;
 use crate::log::segment::Segment;
 use crate::log_table::LogTable;
-use crate::read::{check_batch, file_len, flushed_len};
+use crate::read::check_batch;
 use crate::submit::{Io, opened_files};
 
 /// Size of one read, unless a batch is larger.
@@ -195,7 +195,7 @@ impl Cursor {
         }
 
         if p.backlog.contains(segment, self.position) {
-            let range = self.position..flushed_len(p, segment).min(self.position + READ_BYTES);
+            let range = self.position..p.flushed_len(segment).min(self.position + READ_BYTES);
             let bytes = range.end - range.start;
             let request = RangeRequest::for_fetch(&p.backlog, segment, range, BACKLOG_SPANS_MAX);
             let mode = Mode::Fetch(Stretch { len_max: BACKLOG_BUDGET_BYTES, bytes_max: bytes, min_one_batch: true });
@@ -204,7 +204,7 @@ impl Cursor {
             return (InFlight { source: Source::Backlog, opened: Vec::new(), file_generation, round }, bytes);
         }
 
-        let end = file_len(p, segment).min(self.position + self.read_bytes);
+        let end = p.file_len(segment).min(self.position + self.read_bytes);
         let file = io.read(StorageTask::Scrub, p.segment_path(segment), self.position, end);
         let read = InFlight { source: Source::File { end }, opened: [file].into(), file_generation, round: None };
         (read, end - self.position)
@@ -217,7 +217,7 @@ impl Cursor {
             Source::TransactionIndex(file) => {
                 return file.summary.verify(data).map(drop).ok_or_else(|| "invalid length or checksum".into());
             }
-            Source::File { end } => self.verify_batches(p, batches, end, file_len(p, self.segment.base_offset)),
+            Source::File { end } => self.verify_batches(p, batches, end, p.file_len(self.segment.base_offset)),
             Source::Backlog => {
                 // An empty result must fail, or the cursor would never advance.
                 let end = self.position + batches.len().max(1) as u64;
@@ -374,7 +374,7 @@ impl Scrubber {
 
             let base_offset = cursor.segment.base_offset;
             let aborted = AbortedFile::of(p, p.segment_of(base_offset));
-            cursor.is_log_done |= cursor.position >= flushed_len(p, base_offset) || cursor.expected >= cursor.end;
+            cursor.is_log_done |= cursor.position >= p.flushed_len(base_offset) || cursor.expected >= cursor.end;
             if !cursor.is_current(p) || (cursor.is_log_done && aborted.summary.count == 0) {
                 pass.cursor = Cursor::first(p, base_offset, cursor.end);
                 continue;

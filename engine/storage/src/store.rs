@@ -648,7 +648,7 @@ impl LogStore {
         }
 
         // Skip segments that compaction emptied.
-        let segment = crate::read::segment_for(partition, from);
+        let segment = partition.segment_for(from);
         let at = segment.base_offset.max(from);
         if at >= end || at >= segment.next_offset || segment.len == 0 {
             return Read::Records { segments: Slices::new(), bytes: 0 };

@@ -31,7 +31,6 @@ use crate::log::producer_state::{BatchKind, LastWrite, Producer, ProducerBatch, 
 use crate::log::segment::{AppendedToSegment, Hole, Segment};
 use crate::log::tail::{Batch, ChunkPool, Tail};
 use crate::log::unstable::UnstableMarkers;
-use crate::read::{file_len, segment_for};
 use crate::{AckPoint, FlushPoint, JournalWatermarks, PartitionId, Slices, paths};
 
 /// Maximum size of one write-back job, for fairness between partitions.
@@ -795,6 +794,31 @@ impl PartitionLog {
         Some((out, total))
     }
 
+    /// Returns the first non-empty segment that ends after `from`, skipping gaps and segments emptied by compaction.
+    pub(crate) fn segment_for(&self, from: Offset) -> &Segment {
+        let at = self.segment_of(from);
+        let found = self.segments.range(at..).find(|s| s.next_offset > from && s.len > 0);
+        found.unwrap_or(&self.segments[at])
+    }
+
+    /// Returns the bytes of whole batches that the file of a segment holds.
+    pub(crate) fn file_len(&self, base_offset: Offset) -> u64 {
+        match self.backlog.spans().front() {
+            Some(first) if first.segment == base_offset => first.start.into(),
+            Some(first) if first.segment < base_offset => 0,
+            Some(_) | None => self.flushed_len(base_offset),
+        }
+    }
+
+    /// Returns the bytes of whole batches that the file of a segment and the backlog hold.
+    pub(crate) fn flushed_len(&self, base_offset: Offset) -> u64 {
+        if base_offset == self.flushed.segment {
+            self.flushed.offset_position
+        } else {
+            self.segments[self.segment_of(base_offset)].len
+        }
+    }
+
     /// Returns whether a read from `offset` goes to the journal.
     #[inline]
     pub fn is_read_from_journal(&self, offset: Offset) -> bool {
@@ -808,9 +832,9 @@ impl PartitionLog {
             return None;
         }
 
-        let segment = segment_for(self, offset).base_offset;
+        let segment = self.segment_for(offset).base_offset;
         let first = offset.max(segment);
-        (!self.is_cached(first) && !self.is_read_from_journal(first)).then(|| file_len(self, segment))
+        (!self.is_cached(first) && !self.is_read_from_journal(first)).then(|| self.file_len(segment))
     }
 
     /// Returns the bytes between `from` and `bound`: exact within one cached segment, otherwise an upper estimate.

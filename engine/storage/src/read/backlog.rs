@@ -12,7 +12,7 @@ use corelog_base::io::{Action, IoResult, Mark, OpId, StorageTask};
 use corelog_base::types::Instant;
 
 use super::journal_ahead::JournalReadAhead;
-use super::{Purpose, ReadContext, ReadJob, ReadStage, Reads, flushed_len, is_deleted};
+use super::{Purpose, ReadContext, ReadJob, ReadStage, Reads, is_deleted};
 use crate::backlog::read::{CpuBudget, Mode, RangeData, RangeRequest, Round, RunningRound, Stretch};
 use crate::journal::Journal;
 use crate::log::partition_log::PartitionLog;
@@ -317,7 +317,7 @@ impl Reads {
         }
 
         // If there were no bytes, there may be now.
-        if was_copied || (data.is_empty() && position < flushed_len(p, job.segment)) {
+        if was_copied || (data.is_empty() && position < p.flushed_len(job.segment)) {
             return self.submit(p, job, cx);
         }
 

@@ -15,7 +15,7 @@ use super::ahead::{Prefetch, Target};
 use super::cache::Cursor;
 use super::search::VerifiedBatches;
 use super::verified::{self, Extent};
-use super::{Purpose, ReadContext, ReadJob, ReadStage, Reads, Unfiltered, data_step, file_len, finish, flushed_len};
+use super::{Purpose, ReadContext, ReadJob, ReadStage, Reads, Unfiltered, data_step, finish};
 use crate::log::aborted_search::{AbortedFile, AbortedSearch};
 use crate::log::partition_log::PartitionLog;
 use crate::{Fetched, SegmentRange, Slices};
@@ -155,7 +155,7 @@ impl Reads {
             let chunks = self.verified.insert(p, job.segment, (from, read.position), &bytes, self.now);
 
             // Stop at a chunk boundary, so that the next fetch starts at one.
-            let has_more = next < job.end && end < file_len(p, job.segment);
+            let has_more = next < job.end && end < p.file_len(job.segment);
             let extent = match chunks {
                 Some(chunks) if has_more && chunks.len >= read.len / 2 => chunks,
                 _ => read,
@@ -208,7 +208,7 @@ impl Reads {
 
         let needs_read = len > 0
             && next < job.end
-            && end < flushed_len(p, job.segment)
+            && end < p.flushed_len(job.segment)
             && !(job.is_zero_copy && self.verified.contains(job.key(), next, self.now));
 
         // A fetch above the size of one read goes on while a sizable part of its limit is left.
@@ -220,7 +220,7 @@ impl Reads {
             return self.read_segment(p, job, cx);
         }
 
-        if needs_read && job.is_sequential && end < file_len(p, job.segment) {
+        if needs_read && job.is_sequential && end < p.file_len(job.segment) {
             self.read_ahead(p, &job, next, end, cx);
         }
         self.finish_gathered(p, job, cx);

@@ -15,7 +15,7 @@ use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
 use crate::batch_search::{BatchSearcher, SearchError};
 use crate::log::partition_log::PartitionLog;
 use crate::read::timestamps::later;
-use crate::read::{Purpose, ReadJob, ReadStage, flushed_len};
+use crate::read::{Purpose, ReadJob, ReadStage};
 use crate::{FoundOffset, TimestampTarget};
 
 /// The result of scanning one buffer.
@@ -109,7 +109,7 @@ impl<'a> BufferScan<'a> {
         };
 
         // A read covers whole blocks, and is short if the file is truncated.
-        let end = flushed_len(log, job.segment);
+        let end = log.flushed_len(job.segment);
         let skip = (position % block as u64) as usize;
         let readable = (end.saturating_sub(position) as usize).min(data.len().saturating_sub(skip));
         let bytes = &data[skip.min(data.len())..][..readable];
@@ -502,7 +502,7 @@ pub(super) mod tests {
             let ReadStage::Data { position, len, .. } = job.stage else { panic!("there is no index stage here") };
             let block = BLOCK as u64;
             let from = position - position % block;
-            let to = (position + len).min(flushed_len(p, Offset(0))).next_multiple_of(block);
+            let to = (position + len).min(p.flushed_len(Offset(0))).next_multiple_of(block);
             let cut = |at: u64| (at as usize).min(file.len());
             let data = Bytes::copy_from_slice(&file[cut(from)..cut(to)]);
             match advance(p, &mut job, &data, BLOCK, &mut BatchSearcher::default()) {
