@@ -268,18 +268,19 @@ fn more_clients_than_connections_are_all_served() {
         write!(&stream, "GET /brokers HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
         stream
     };
-
-    // Only those that are kept alive stay open, and the others close when they are told to.
-    let mut kept = Vec::new();
-    for stream in (0..800).map(connect).collect::<Vec<_>>() {
-        let lines = BufReader::new(&stream).lines().map(Result::unwrap);
+    let is_kept_alive = |stream: &TcpStream| {
+        let lines = BufReader::new(stream).lines().map(Result::unwrap);
         let head: Vec<_> = lines.take_while(|line| !line.is_empty()).collect();
         assert_eq!(head[0], "HTTP/1.1 200 OK");
-        if !head.iter().any(|line| line == "Connection: close") {
-            kept.push(stream);
-        }
-    }
-    assert!(!kept.is_empty());
+        !head.iter().any(|line| line == "Connection: close")
+    };
+
+    // Checked alone: in a burst, the gateway may be crowded whenever it responds.
+    assert!(is_kept_alive(&connect(0)));
+
+    // Only those that are kept alive stay open, and the others close when they are told to.
+    let mut kept: Vec<_> = (0..800).map(connect).collect();
+    kept.retain(is_kept_alive);
 
     // On a slow machine, some have been idle for long enough to be evicted, and others took their place.
     kept.retain_mut(|stream| {
@@ -509,6 +510,7 @@ pub(crate) fn secured(options: Options, files: &Certificates) -> Options {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn requests_use_the_tls_users_and_acls_of_the_listener() {
     let files = Certificates::new(&["broker"]);
     let broker = secured(options(), &files).start();
