@@ -64,7 +64,7 @@ fn invariants_hold() {
 
 #[test]
 fn cluster_invariants_hold() {
-    let seeds = env_number("CORELOG_SEEDS").unwrap_or(by_tier(6, CLUSTER_COVERAGE_SEEDS, 1_000));
+    let seeds = env_number("CORELOG_SEEDS").unwrap_or(by_tier(3, CLUSTER_COVERAGE_SEEDS, 1_000));
     check_seeds(&["--cluster"], 1, seeds);
 }
 

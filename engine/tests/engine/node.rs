@@ -16,7 +16,7 @@ use corelog_engine::reactor::{ConnectionLimits, Exit, ReactorConfig, ReactorStat
 use corelog_engine::runtime::disk::DirectDisk;
 use corelog_engine::runtime::ring::Features;
 use corelog_engine::runtime::stop::{Stop, StopHandle};
-use corelog_harness::wait_until;
+use corelog_harness::{by_tier, wait_until};
 
 use crate::echo::{Client, HEAD, request};
 
@@ -451,7 +451,7 @@ fn every_shard_has_its_own_open_files() {
 fn messages_under_load_arrive_once_and_in_order() {
     for features in Features::ALL {
         let node = Node::start_with(3, ReactorConfig { features, ..ReactorConfig::default() });
-        let requests = 3_000;
+        let requests = by_tier(500, 3_000, 3_000);
         std::thread::scope(|scope| {
             for number in 0..6 {
                 let node = &node;

@@ -69,6 +69,7 @@ fn pipelined_responses_keep_their_order() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn frames_of_every_size_arrive_whole() {
     for features in Features::ALL {
         let server = EchoServer::start(ReactorConfig { features, ..ReactorConfig::default() });

@@ -199,6 +199,7 @@ impl Experiment {
 // The ranges around the two nominal rates are 2.5 standard errors of 1,000 comparisons.
 
 #[test]
+#[ignore = "full tier"]
 fn false_alarms_are_two_percent_over_all_metrics() {
     Experiment { noise: 0.3, ..QUIET }.assert_rate(Verdict::Regressed, 0.009..=0.031);
     let few_runs = Experiment { comparisons: 4000, noise: 0.3, runs: 3, is_paired: false, ..QUIET };
@@ -219,6 +220,7 @@ fn detects_fifteen_percent_in_five_percent_noise_and_drift() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn equal_sides_pass_only_if_the_noise_is_low() {
     QUIET.assert_rate(Verdict::Passed, 0.98..=1.0);
     Experiment { noise: 0.3, ..QUIET }.assert_rate(Verdict::Inconclusive, 0.95..=1.0);

@@ -692,6 +692,7 @@ fn rejects_conflicting_partition_additions() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn limits_partitions_per_topic() {
     let mut image = MetadataImage::default();
     apply(&mut image, &[topic("a", 1, 1)]).expect("a topic is created");

@@ -85,6 +85,7 @@ fn fetch_all(client: &mut Client, partition: i32, end: i64, bytes_max: i32) -> R
 }
 
 #[test]
+#[ignore = "full tier"]
 fn direct_and_spliced_reads_match() -> Result<()> {
     let (mut broker, written) = populated_broker()?;
     // Restart to empty the tail cache.
@@ -193,6 +194,7 @@ fn links_to(link: &Path, file: &Path) -> bool {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn truncated_segment_is_reported() -> Result<()> {
     let (mut broker, _) = populated_broker()?;
     broker.stop();

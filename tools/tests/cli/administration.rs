@@ -132,6 +132,7 @@ fn internal_topics_are_summarized_and_protected() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn preferred_and_unclean_elections() {
     let (mut nodes, cli) = start_nodes_with(5, Nodes::small().set("auto.leader.rebalance.enable", "false"));
     create_topic(&cli, "t", 1, 2);
@@ -161,6 +162,7 @@ fn preferred_and_unclean_elections() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_restarted_controller_stops_unclean_elections_when_they_are_unset() {
     let (mut nodes, cli) = start_nodes_with(5, Nodes::small());
     create_topic(&cli, "t", 1, 2);

@@ -75,6 +75,7 @@ fn verifies_records_of_several_runs() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn prefills_compressed_records() {
     let cluster = in_memory();
     let topic = unique_name("compressed");
@@ -127,6 +128,7 @@ fn commits_stop_on_sigint() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn every_workload_produces_a_result() {
     let cluster = in_memory();
     let topic = unique_name("kinds");

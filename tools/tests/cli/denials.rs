@@ -113,6 +113,7 @@ fn commands_for_all_topics_refuse_to_overlook_hidden_ones() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn errors_name_the_principal_and_the_operations_that_suffice() {
     let secured = Secured::start();
     secured.administer("topic create orders");

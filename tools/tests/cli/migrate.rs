@@ -273,6 +273,7 @@ fn detects_a_source_that_lost_or_replaced_records() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn survives_failures_of_both_clusters() {
     let mut source = Cluster::spawn(&[]);
     let mut nodes = Nodes::start_with(3, Nodes::small());

@@ -196,6 +196,7 @@ fn commands_survive_a_killed_node_which_is_then_replaced() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn bench_runs_across_brokers_and_through_a_kill() {
     let (nodes, cli) = start_nodes(3);
     let bench = |arguments: &str, more: &[&str]| {

@@ -49,6 +49,7 @@ fn options_schedule_replace_and_cancel_records() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn each_record_is_delivered_once_while_nodes_are_killed() {
     const RECORDS: usize = 3_000;
     let (mut nodes, cli) = start_nodes_with(3, Nodes::small());

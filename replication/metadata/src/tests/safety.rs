@@ -257,6 +257,7 @@ impl World {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn every_possible_leader_has_all_committed_records() {
     let mut reached = BTreeSet::new();
     for seed in 0..SEEDS {

@@ -377,6 +377,7 @@ fn failed_rename_is_fatal_and_recoverable() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn dump_accepts_interrupted_compaction() {
     for seed in (22..).take(env_number("CORELOG_SEEDS").unwrap_or(1) as usize) {
         let mut broker = dirty(seed, COMPACT, |_| ());

@@ -109,6 +109,7 @@ fn write_or_sync_error_is_fatal_and_lossless() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn transient_enospc_loses_nothing() {
     let faults = [
         (StepKind::Write, "topics/"),
@@ -422,6 +423,7 @@ fn flips(disk: &FaultDisk, model: &NodeModel, path: &str, times: usize, random: 
 }
 
 #[test]
+#[ignore = "full tier"]
 fn journal_bit_flips_are_reported_or_harmless() {
     let mut rejected = 0;
     let mut harmless = 0;
@@ -476,6 +478,7 @@ fn checkpoint_bit_flips_are_reported_or_harmless() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn corrupt_segment_data_is_never_served() {
     for seed in 0..scale() {
         let (disk, mut model) = idle_disk(seed, (1, 1));

@@ -29,6 +29,7 @@ fn configs_show_their_effective_value_and_source() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn any_node_shows_the_disks_and_load_of_all() {
     let nodes = Nodes::start_with(2, options());
     let console = nodes.node(1);

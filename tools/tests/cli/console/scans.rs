@@ -79,6 +79,7 @@ fn every_match_is_on_exactly_one_page() {
 }
 
 #[test]
+#[ignore = "full tier"]
 fn a_long_search_proceeds_in_steps_and_can_be_paused() {
     let broker = options().set("corelog.memory.bytes", "1073741824").start();
     run(&broker.bootstrap(), "topic create t --partitions 2");

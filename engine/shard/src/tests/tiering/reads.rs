@@ -20,6 +20,7 @@ fn fewest_rounds(it: &Fixture) -> usize {
 
 /// Four consumers replay 48 partitions of 6 MB from a shard with 1 GiB, scaled down by 16.
 #[test]
+#[ignore = "full tier"]
 fn slow_consumers_get_full_fetches_and_download_once() {
     let mut random = fastrand::Rng::with_seed(1);
     let varied: Vec<_> = (0..12).map(|_| random.usize(100..60_000)).collect();
