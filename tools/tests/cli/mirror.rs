@@ -182,6 +182,9 @@ fn swap_roles(round: u32, primary: &mut Site, standby: &Site, committed: &Mutex<
 
     let output = mirror(None, &standby.near, "--fail-over");
     assert!(output.contains("orders-0: aborted ") && output.contains("failed over 3 topics"), "{output}");
+    let repeated = mirror(None, &standby.near, "--fail-over");
+    assert!(repeated.contains("orders-0: an earlier run aborted "), "{repeated}");
+    assert!(repeated.ends_with("an earlier run failed over 3 topics\nfailed over 0 topics\n"), "{repeated}");
     let mut producer = Producer::new(&standby.near, "orders");
     producer.write(&format!("new {round}"));
     producer.end(true);
@@ -195,7 +198,8 @@ fn swap_roles(round: u32, primary: &mut Site, standby: &Site, committed: &Mutex<
     assert_eq!(offsets(&standby.near, "readers"), [format!("plain 0 {round}")]);
     let wrong_way = standby.near.run(&["mirror", "--fail-back", "--from", &primary.near.bootstrap]);
     assert_eq!(wrong_way.status, 1, "{}", wrong_way.out);
-    assert!(wrong_way.err.contains("swap --from and --bootstrap"), "{}", wrong_way.err);
+    let refusals = wrong_way.err.lines().filter(|line| line.ends_with("swap --from and --bootstrap"));
+    assert_eq!(refusals.count(), 3, "{}", wrong_way.err);
 
     // A commit is acknowledged before its markers are written.
     wait_until("the markers", || {

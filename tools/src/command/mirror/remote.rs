@@ -17,6 +17,7 @@ use corelog_wire::decoder::DecodeError;
 use corelog_wire::error_code::ErrorCode;
 
 use crate::denial::{self, Needs};
+use crate::exit::fail_if_any;
 use crate::output::{notice, show};
 
 /// Topics or config resources per request.
@@ -39,6 +40,11 @@ pub(super) enum Error {
 }
 
 pub(super) type Result<T> = std::result::Result<T, Error>;
+
+/// Fails with a line for each of the `problems`, if there are any.
+pub(super) fn check_problems(problems: &[String]) -> Result<()> {
+    fail_if_any(problems).map_err(|failure| Error::Fatal(failure.message))
+}
 
 pub(super) fn print(lines: impl IntoIterator<Item = String>) -> Result<()> {
     show(|out| lines.into_iter().try_for_each(|line| out.line(line))).map_err(|failure| Error::Fatal(failure.message))

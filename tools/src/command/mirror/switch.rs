@@ -11,7 +11,7 @@ use corelog_wire::error_code::ErrorCode;
 use corelog_wire::mirror::{MirrorState, Phase};
 
 use super::logs::{self, LogEnd, now_ms};
-use super::remote::{Bounds, Error, RETRY_AFTER, Remote, Result, print, warn_if_lasting};
+use super::remote::{Bounds, Error, RETRY_AFTER, Remote, Result, check_problems, print, warn_if_lasting};
 use super::topics::{Described, Planner, alter_configs, partitions_of, state_change};
 use super::transition::{self, Step, is_switching, successor};
 use super::{divergence, groups};
@@ -33,13 +33,9 @@ fn repeat<T>(target: &mut Remote, mut round: impl FnMut(&mut Remote) -> Result<O
     }
 }
 
-/// Fails with the reasons for which topics were left as they are, if there are any.
-fn check_refusals(refusals: &[String]) -> Result<()> {
-    if refusals.is_empty() { Ok(()) } else { Err(Error::Fatal(refusals.join("; "))) }
-}
-
 /// Makes the target's copies writable, without contacting their source.
 pub(super) fn fail_over(planner: &Planner, target: &mut Remote) -> Result<()> {
+    let mut switched = BTreeSet::new();
     let topics = repeat(target, |target| {
         let mut topics = planner.describe(target)?;
         topics.retain(|_, topic| !topic.source.is_empty());
@@ -48,6 +44,7 @@ pub(super) fn fail_over(planner: &Planner, target: &mut Remote) -> Result<()> {
         let mut changes = Vec::new();
         let mut switching = Vec::new();
         for topic in topics.values().filter(|it| it.is_active && it.state.phase != Phase::Saving) {
+            switched.insert(topic.description.name.clone());
             if is_switching(topic.state.phase) {
                 switching.push((topic, None));
             } else {
@@ -77,18 +74,25 @@ pub(super) fn fail_over(planner: &Planner, target: &mut Remote) -> Result<()> {
     }
 
     let mut lines = Vec::new();
+    let mut earlier = 0;
     for topic in &failed_over {
+        let name = &topic.description.name;
+        let is_earlier = !switched.contains(name);
+        earlier += u64::from(is_earlier);
+
+        // An earlier run may have been interrupted before it reported its aborts.
+        let aborted = if is_earlier { "an earlier run aborted" } else { "aborted" };
         for (index, fork) in topic.state.forks.iter().enumerate().filter(|(_, fork)| fork.open > 0) {
             let transactions = count(fork.open.into(), "transaction");
-            lines.push(format!(
-                "{}-{index}: aborted {transactions}, from offset {}",
-                topic.description.name, fork.stable
-            ));
+            lines.push(format!("{name}-{index}: {aborted} {transactions}, from offset {}", fork.stable));
         }
     }
-    lines.push(format!("failed over {}", count(failed_over.len() as u64, "topic")));
+    if earlier > 0 {
+        lines.push(format!("an earlier run failed over {}", count(earlier, "topic")));
+    }
+    lines.push(format!("failed over {}", count(failed_over.len() as u64 - earlier, "topic")));
     print(lines)?;
-    check_refusals(&refusals)
+    check_problems(&refusals)
 }
 
 /// Returns the reason that `former` must not become a copy of `primary`.
@@ -209,7 +213,7 @@ pub(super) fn fail_back(planner: &Planner, source: &mut Remote, target: &mut Rem
         known = Some(primaries);
         Ok(None)
     })?;
-    check_refusals(&refusals)
+    check_problems(&refusals)
 }
 
 /// Fences the producers whose open transactions include one of the read-only `topics`.

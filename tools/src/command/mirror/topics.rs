@@ -16,7 +16,7 @@ use corelog_wire::mirror::{self, Fork, MirrorState, Phase, STATE_CONFIG};
 use corelog_wire::record_batch::import::{ACTIVE_CONFIG, SOURCE_CONFIG};
 
 use super::end_offsets::EndOffsets;
-use super::remote::{Error, RESOURCES_PER_REQUEST, Remote, Result};
+use super::remote::{Error, RESOURCES_PER_REQUEST, Remote, Result, check_problems};
 use super::transition::{forked, is_writable, successor};
 use crate::output::notice;
 use crate::requests::{config_change, topic_resource};
@@ -354,7 +354,6 @@ impl Planner {
             plan.is_source_replaced = true;
         }
 
-        let mut conflicts = Vec::new();
         for source in sources {
             let existing = targets.remove(&source.name);
             let Some(entries) = source_configs.get(&source.name) else { continue };
@@ -381,7 +380,9 @@ impl Planner {
                     continue;
                 }
                 if let Some(conflict) = find_conflict(target, &source, existing, state, migration.source)? {
-                    conflicts.push(conflict);
+                    let remedy =
+                        "delete it from the target if its records are not needed, or leave it out with --exclude";
+                    plan.problems.insert(format!("topic {conflict}; {remedy}"));
                     continue;
                 }
             }
@@ -400,15 +401,9 @@ impl Planner {
                 configs,
             });
         }
-        if !conflicts.is_empty() {
-            let remedy =
-                "delete these topics from the target if their records are not needed, or leave them out with --exclude";
-            plan.problems.insert(format!("topic {}; {remedy}", conflicts.join("; topic ")));
-        }
         if !self.is_standing {
-            if !plan.problems.is_empty() {
-                return Err(target.fatal(Vec::from_iter(plan.problems).join("; ")));
-            }
+            let problems: Vec<_> = plan.problems.iter().map(|problem| target.fatal(problem).to_string()).collect();
+            check_problems(&problems)?;
             plan.create_topics(target, true)?;
         }
 
