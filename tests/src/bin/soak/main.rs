@@ -1,7 +1,7 @@
 //! Soak test: runs three nodes under a fixed-rate mixed load and faults, to detect leaks and data loss.
 //!
 //! Small memory and segment limits make the nodes reach a steady state within minutes. The test passes if resource
-//! usage and latency are flat over the second half of the run and no reader misses an acknowledged record.
+//! usage and latency are flat or within their bounds in the second half, and no reader misses an acknowledged record.
 
 use std::process::ExitCode;
 use std::sync::{Mutex, PoisonError};
@@ -16,9 +16,9 @@ use disk::Disk;
 use faults::SAMPLED_NODE;
 use latency::Latencies;
 use run_control::RunControl;
-use samples::{KEPT_TOPIC, METRICS, Metric, Sample, Sampler};
+use samples::{Check, KEPT_TOPIC, METRICS, Metric, Sample, Sampler};
 use topic::{Progress, Topic, connect, create};
-use trend::Trend;
+use trend::{Trend, median};
 
 mod churn;
 mod disk;
@@ -40,6 +40,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
 const QUIET_TOPIC: &str = "quiet";
 
 const NODES: i32 = 3;
+const SHARDS: u32 = 2;
 
 /// Number of consumer group members.
 const MEMBERS: u64 = 3;
@@ -82,10 +83,10 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs the test. Returns true if all metrics stayed flat.
+/// Runs the test. Returns true if all metrics pass their checks.
 fn soak(length: Duration, disk_mb_per_s: u32) -> Result<bool, String> {
     let mut options = Options::new()
-        .cores(2)
+        .cores(SHARDS)
         .argument("--memory")
         .argument("128M")
         .metrics()
@@ -279,23 +280,33 @@ fn collect_samples(control: &RunControl, sampler: &Sampler<'_>) -> Vec<(f64, Sam
     samples
 }
 
-/// Prints each metric's trend over the second half of the run. Returns true if all are flat.
+/// Prints each metric's verdict on the second half of the run. Returns true if all pass.
 fn report(samples: &[(f64, Sample)]) -> bool {
     let second_half = &samples[samples.len() / 2..];
-    let mut is_flat = true;
-    for (index, Metric { name, tolerance: allowed }) in METRICS.iter().enumerate() {
+    let mut has_passed = true;
+    for (index, Metric { name, check }) in METRICS.iter().enumerate() {
         let points: Vec<_> = second_half.iter().map(|(at, sample)| (*at, sample[index])).collect();
-        let Some(trend) = Trend::estimate(&points, *allowed) else {
+        let Some((description, is_ok)) = judge(&points, *check) else {
             println!("{name}: too few samples");
             return false;
         };
-        let Trend { median, growth, is_flat: metric_is_flat } = trend;
-        println!(
-            "{name}: {median:.1}, {growth:+.1} in the second half: {}",
-            if metric_is_flat { "flat" } else { "GROWS" }
-        );
-        is_flat &= metric_is_flat;
+        println!("{name}: {description}: {}", if is_ok { "ok" } else { "FAILED" });
+        has_passed &= is_ok;
     }
-    println!("{}", if is_flat { "flat" } else { "NOT FLAT" });
-    is_flat
+    println!("{}", if has_passed { "passed" } else { "FAILED" });
+    has_passed
+}
+
+/// Describes a metric's `(time, value)` points, and returns whether they pass. Returns `None` if there are too few.
+fn judge(points: &[(f64, f64)], check: Check) -> Option<(String, bool)> {
+    match check {
+        Check::Flat(tolerance) => {
+            let Trend { median, growth, is_flat } = Trend::estimate(points, tolerance)?;
+            Some((format!("{median:.1}, {growth:+.1} in the second half"), is_flat))
+        }
+        Check::MedianAtMost(limit) => {
+            let median = median(points.iter().map(|point| point.1).collect())?;
+            Some((format!("{median:.1} of at most {limit}"), median <= limit))
+        }
+    }
 }

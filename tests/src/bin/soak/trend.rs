@@ -34,7 +34,8 @@ impl Trend {
     }
 }
 
-fn median(mut values: Vec<f64>) -> Option<f64> {
+/// Returns the upper median, or `None` if there are no values.
+pub(crate) fn median(mut values: Vec<f64>) -> Option<f64> {
     let middle = values.len() / 2;
     (!values.is_empty()).then(|| *values.select_nth_unstable_by(middle, f64::total_cmp).1)
 }
