@@ -158,6 +158,8 @@ impl Ring {
         archiver: Archiver,
     ) -> Self {
         assert!(in_use.iter().zip(in_use.iter().skip(1)).all(|(a, b)| a.ordinal < b.ordinal), "files by ordinal");
+        let is_prepared = |used: &FileUse| matches!(slots[used.slot as usize], Slot::Ready(_) | Slot::Leaving);
+        assert!(in_use.iter().all(is_prepared), "a file in use needs no preparation, which would make it free");
 
         let mut free = VecDeque::new();
         let mut oldest_contents = BTreeMap::new();

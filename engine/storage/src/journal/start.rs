@@ -24,7 +24,7 @@ impl Journal {
     /// `incarnation` must already be durable in the superblock. Corrupt ranges in `recovered` are abandoned.
     pub fn start(
         disk: &mut dyn Disk,
-        recovered: RecoveredJournal,
+        mut recovered: RecoveredJournal,
         incarnation: u64,
         ids: &mut Ids,
     ) -> Result<Self, OpenError> {
@@ -33,6 +33,7 @@ impl Journal {
         let in_use = recovered.select_files_in_use(disk)?;
         let end_ordinal = in_use.back().map_or(0, |used| used.ordinal);
         recovered.tidy_vacant_slots(disk).map_err(OpenError::io("starting the journal"))?;
+        recovered.extend_truncated_files(disk, &in_use)?;
 
         let archiver = Archiver::new(recovered.archive.clone(), recovered.geometry.id, recovered.needed.clone());
         let slots = recovered.slots(&in_use);
@@ -154,6 +155,26 @@ impl RecoveredJournal {
         }
         for path in &self.stale_markers {
             disk.run(Step::RemoveFile { path: path.clone() })?;
+        }
+        Ok(())
+    }
+
+    /// Restores the length of the truncated files that have valid commits or stay in use. A preparation would discard their
+    /// header, and make them free while they are in use.
+    fn extend_truncated_files(&mut self, disk: &mut dyn Disk, in_use: &VecDeque<FileUse>) -> Result<(), OpenError> {
+        let len = self.geometry.file_len;
+        let with_commits = self.valid_files.values().map(|(slot, _)| *slot);
+
+        for slot in with_commits.chain(in_use.iter().map(|used| used.slot)) {
+            let Some(open) = self.files[slot as usize].as_mut().filter(|open| open.len < len) else { continue };
+            for step in [Step::Allocate { file: open.file, len }, Step::Sync { file: open.file }] {
+                match disk.run(step) {
+                    Ok(_) => {}
+                    Err(error) if is_full(&error) => return Err(OpenError::DiskFull(error)),
+                    Err(error) => return Err(OpenError::Io { context: "extending a truncated journal file", error }),
+                }
+            }
+            open.len = len;
         }
         Ok(())
     }

@@ -273,6 +273,31 @@ fn missing_or_truncated_file_is_reported() {
     assert_eq!(scan(&mut disk, 5).unwrap().corruption.len(), 1);
 }
 
+/// A file that stayed short would be reported again after each reuse.
+#[test]
+fn start_restores_the_length_of_truncated_files() {
+    let world = populated_journal(4);
+    let mut used = world.disk.paths();
+    used.retain(|path| world.disk.bytes(path).unwrap().starts_with(b"CLJF"));
+
+    // At one block, the files keep their header and lose every commit.
+    for len in [BLOCK, 5 * BLOCK, FILE_LEN as usize - BLOCK] {
+        let mut disk = world.disk.restart(0);
+        for path in &used {
+            disk.corrupt(path, |bytes| bytes.truncate(len));
+        }
+
+        let mut scanned = scan(&mut disk, 1).unwrap();
+        Journal::start(&mut disk, scanned.recovered, 2, &mut scanned.ids).unwrap();
+
+        let mut disk = disk.restart(0);
+        for path in &used {
+            assert_eq!(disk.bytes(path).unwrap().len() as u64, FILE_LEN, "{path} cut to {len}");
+        }
+        assert_eq!(scan(&mut disk, 1).unwrap().entries, scanned.entries, "cut to {len}");
+    }
+}
+
 #[test]
 fn read_error_is_reported() {
     let world = populated_journal(5);
