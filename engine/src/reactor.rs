@@ -291,6 +291,7 @@ impl<D: StateMachine> Reactor<D> {
         self.poll_inbox();
         self.connections.handle_timers(&mut self.ring, now_us);
         if self.free_space_at_us.is_some_and(|at| at <= now_us) {
+            self.files.trim_buffers();
             self.deliver_free_space();
             self.fail_unserved();
         }

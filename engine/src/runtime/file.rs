@@ -170,6 +170,11 @@ impl FileOps {
         self.finished.pop_front()
     }
 
+    /// See [`ReadBuffers::trim`].
+    pub(crate) fn trim_buffers(&self) {
+        self.files.buffers.trim();
+    }
+
     /// Returns the available and the total bytes of each log directory's file system, or `ENOTSUP` if one reports no size
     /// (ramfs).
     pub(crate) fn free_bytes(&self) -> impl Iterator<Item = Result<(u64, u64), Errno>> {

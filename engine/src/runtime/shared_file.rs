@@ -101,6 +101,11 @@ impl ReadBuffers {
             buffer.freeze()
         }
     }
+
+    /// Frees one idle buffer. Without regular calls, the list would keep the most that were ever in use at once.
+    pub(crate) fn trim(&self) {
+        drop(self.0.try_lock().ok().and_then(|mut idle| idle.pop()));
+    }
 }
 
 impl AsRef<[u8]> for Pooled {
@@ -135,5 +140,16 @@ mod tests {
         assert_eq!(pool.0.lock().unwrap().len(), 1);
         let reused = pool.take(POOLED_BYTES, 4096);
         assert!(reused.as_ptr() == address && reused.is_empty());
+    }
+
+    #[test]
+    fn trimming_gradually_frees_the_buffers_of_a_burst() {
+        let pool = ReadBuffers::default();
+        drop([(); 2].map(|()| pool.freeze(pool.take(POOLED_BYTES, 4096))));
+
+        for idle in [1, 0, 0] {
+            pool.trim();
+            assert_eq!(pool.0.lock().unwrap().len(), idle);
+        }
     }
 }

@@ -56,6 +56,14 @@ impl CommitBufferPool {
             self.spare.push(buffer);
         }
     }
+
+    /// Frees one spare buffer. Without regular calls, each would keep the pages of its largest commit.
+    pub(super) fn trim(&mut self) {
+        if !self.spare.is_empty() {
+            // The last ones are reused first, and are likely still in the CPU's cache.
+            self.spare.remove(0);
+        }
+    }
 }
 
 /// Allocates an aligned buffer. Splitting it also makes later freezing and unfreezing allocation-free.
@@ -338,6 +346,19 @@ mod tests {
         let (buffer, again) = pool.take(1);
         assert_eq!((buffer.as_ptr(), buffer.len(), again), (start, 0, capacity));
         assert!(buffer.capacity() >= capacity);
+    }
+
+    #[test]
+    fn trimming_frees_the_least_recently_used_buffer() {
+        let mut pool = CommitBufferPool::new(4096, 64 << 10, 2);
+        let [older, newer] = [pool.take(1), pool.take(1)].map(|(buffer, _)| buffer.freeze());
+        pool.recycle(older.clone());
+        pool.recycle(newer.clone());
+
+        for is_freed in [[true, false], [true, true], [true, true]] {
+            pool.trim();
+            assert_eq!([older.is_unique(), newer.is_unique()], is_freed);
+        }
     }
 
     #[test]

@@ -509,9 +509,11 @@ impl Journal {
         self.ring.extra_reserve_wanted = commits.saturating_sub(per_file / 2).div_ceil(per_file);
     }
 
-    /// Starts returning the disk space of one file above `files_max`, if it was not needed for at least `delay`. Call this
-    /// periodically.
+    /// Frees one spare commit buffer, and starts returning the disk space of one file above `files_max`, if it was not needed
+    /// for at least `delay`. Call this periodically.
     pub fn shrink(&mut self, now: Instant, delay: Micros, ids: &mut Ids, actions: &mut Vec<Action>) {
+        self.pool.trim();
+
         if !self.failed && !self.closed {
             self.ring.shrink(now, delay, self.checkpoint_generation, ids, actions);
         }
