@@ -93,9 +93,9 @@ public final class Worker {
         }
     }
 
-    /** Clients that a failed test left behind use CPU time, and would connect to later brokers. */
+    /** A client that a test left behind would reach a later broker on the same port, and create its topics there. */
     private static boolean hasLeakedClients() {
-        return Thread.getAllStackTraces().keySet().stream().filter(thread -> CLIENT_THREAD.matcher(thread.getName()).find()).count() > 5;
+        return Thread.getAllStackTraces().keySet().stream().anyMatch(thread -> CLIENT_THREAD.matcher(thread.getName()).find());
     }
 
     /** Fails the current case, returns the methods that have not begun to the plan, and ends this JVM. */
