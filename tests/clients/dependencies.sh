@@ -8,7 +8,6 @@ cache=$(cd "$cache" && pwd -P)
 jars=$cache/jars
 venv=$cache/venv
 go_client=$cache/go-client
-go_toolchain=go1.26.8
 # shellcheck disable=SC2034 # The sourcing scripts use it.
 corelog=${CORELOG_BIN:-${CARGO_TARGET_DIR:-$clients/../../target}/debug/corelog}
 node_client=$cache/node
@@ -25,7 +24,7 @@ download_jars() { cmp -s "$1" "$2/pom.xml" || locked maven download_jars_locked 
 download_jars_locked() {
     cmp -s "$1" "$2/pom.xml" && return
     rm -rf "$2"
-    local copy=(mvn -B -q -ntp -f "$1" org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies
+    local copy=(mvn -B -q -ntp -f "$1" org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies
         -DincludeScope=runtime "-DoutputDirectory=$2")
     # One of some hundred downloads may fail. Without -U, Maven would remember that failure for a day.
     "${copy[@]}" || "${copy[@]}" -U || return
@@ -84,22 +83,6 @@ install_venv_locked() {
     cp "$source/requirements.txt" "$venv/requirements.txt"
 }
 
-# Sets `go` to a Go command that is recent enough for go/go.mod. Debian 12's Go 1.19 cannot switch toolchains by itself,
-# so it downloads the official toolchain as a module, which it verifies against the checksum database.
-find_go() {
-    local needed installed version root=$cache/go-toolchain
-    needed=go$(sed -n 's/^go //p' "$clients/go/go.mod")
-    installed=$(cd / && go env GOVERSION)
-    go=go
-    printf '%s\n' "$needed" "$installed" | sort --version-sort --check=quiet && return
-    version=v0.0.1-$go_toolchain.$(cd / && go env GOHOSTOS)-$(cd / && go env GOHOSTARCH)
-    go=$root/golang.org/toolchain@$version/bin/go
-    [ -x "$go" ] && return
-    (cd / && GOMODCACHE=$root GOFLAGS=-modcacherw go mod download "golang.org/toolchain@$version")
-    # Module archives have no file modes.
-    chmod -R +x "${go%/bin/go}"/{pkg/tool,bin}
-}
-
 # Uses `weed` from the PATH, or else installs it from conda-forge with micromamba.
 install_seaweedfs() {
     local seaweedfs=$cache/seaweedfs-4.18
@@ -111,12 +94,11 @@ install_seaweedfs() {
 install_go() { locked go install_go_locked "$@"; }
 
 install_go_locked() {
-    local go inputs source=${1:-$clients/go} go_client=${2:-$go_client}
+    local inputs source=${1:-$clients/go} go_client=${2:-$go_client}
     inputs=$(cat "$source"/{*.go,go.mod,go.sum} | cksum)
     [ -x "$go_client" ] && cmp -s - "$go_client.inputs" <<<"$inputs" && return
-    find_go
     rm -f "$go_client" "$go_client.inputs"
-    (cd "$source" && GOTOOLCHAIN=local GOFLAGS=-mod=readonly env -u GOROOT "$go" build -buildvcs=false -o "$go_client" .)
+    (cd "$source" && GOTOOLCHAIN=local GOFLAGS=-mod=readonly go build -buildvcs=false -o "$go_client" .)
     echo "$inputs" >"$go_client.inputs"
 }
 
@@ -132,6 +114,6 @@ install_node_locked() {
     cmp -s "$source/package-lock.json" "$node_client/package-lock.json" && return
     cp "$source/package.json" "$node_client/"
     cp "$source/package-lock.json" "$node_client/"
-    (cd "$node_client" && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error) ||
+    (cd "$node_client" && npm ci --engine-strict --ignore-scripts --no-audit --no-fund --loglevel=error) ||
         { rm -f "$node_client/package-lock.json"; return 1; }
 }

@@ -82,6 +82,6 @@
     </dependency>
 
     <!-- The shim. -->
-    <dependency><groupId>org.javassist</groupId><artifactId>javassist</artifactId><version>3.30.2-GA</version></dependency>
+    <dependency><groupId>org.javassist</groupId><artifactId>javassist</artifactId><version>3.33.0-GA</version></dependency>
   </dependencies>
 </project>

@@ -7,7 +7,7 @@
   <version>1</version>
   <packaging>pom</packaging>
   <properties>
-    <activemq.version>6.3.3</activemq.version>
+    <activemq.version>6.4.1</activemq.version>
   </properties>
   <dependencies>
     <dependency>

@@ -12,7 +12,7 @@ use corelog_perf::{Error, Result};
 const LINES_MAX: usize = 3;
 
 /// Maven goal that copies dependency jars.
-const MAVEN_COPY: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies";
+const MAVEN_COPY: &str = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies";
 
 /// Marker file of a completed installation.
 const COMPLETE: &str = "complete";

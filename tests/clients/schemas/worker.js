@@ -11,7 +11,7 @@ const { Kafka, Partitioners, logLevel } = require('kafkajs')
 function confluent({ registry, topic, format, schema, generated, header }) {
   const { create, createFileRegistry, createMutableRegistry, fromBinary, fromJson, toJson } = require('@bufbuild/protobuf')
   const { FileDescriptorSetSchema } = require('@bufbuild/protobuf/wkt')
-  // The package's index also loads the SDKs of three clouds, which need a newer Node.js than that of Debian 12.
+  // The package's index also loads the SDKs of three clouds, which these tests do not use.
   const load = name => require(`@confluentinc/schemaregistry/dist/${name}`)
   const { SchemaRegistryClient } = load('schemaregistry-client')
   const { HeaderSchemaIdSerializer, SerdeType } = load('serde/serde')

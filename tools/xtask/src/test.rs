@@ -28,6 +28,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
         return process::run(runner.cargo("test").args(["--tests", "--no-fail-fast"]));
     }
     if plan.includes("packages") {
+        machine::require_toolchains(&runner)?;
         machine::install_packages(&runner)?;
     }
 

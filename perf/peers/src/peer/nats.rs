@@ -21,7 +21,7 @@ use crate::load::Load;
 use crate::native::{Client, Receiver, Sender};
 
 /// Go module of the server. Pinned, because new releases soon need the newest Go.
-const MODULE: &str = "github.com/nats-io/nats-server/v2@v2.15.2";
+const MODULE: &str = "github.com/nats-io/nats-server/v2@v2.15.4";
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 

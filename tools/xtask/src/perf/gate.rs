@@ -42,7 +42,7 @@ pub(crate) fn run(workspace: &Workspace, arguments: &[String]) -> Result<()> {
 
     let library = results.join("slowdown.so");
     let mut cc = workspace.command("cc");
-    cc.args(["-O2", "-shared", "-fPIC", "-pthread", &format!("-DPERCENT={SLOWDOWN_PERCENT}")]);
+    cc.args(["-std=gnu23", "-O2", "-shared", "-fPIC", "-pthread", &format!("-DPERCENT={SLOWDOWN_PERCENT}")]);
     process::run(cc.args(["tools/xtask/src/perf/slowdown.c", "-o"]).arg(&library))?;
 
     // In runs of one second, a disk's stalls would outweigh everything else.

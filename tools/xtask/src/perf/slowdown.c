@@ -15,7 +15,7 @@ static double seconds(clockid_t clock) {
     return time.tv_sec + time.tv_nsec / 1e9;
 }
 
-static void *spin(void *unused) {
+static void *spin(void *) {
     for (;;) {
         // Long pauses would cause long stalls, which are easier to detect than an even slowdown.
         usleep(1000);
@@ -24,18 +24,17 @@ static void *spin(void *unused) {
         while (seconds(CLOCK_THREAD_CPUTIME_ID) < work * PERCENT / 100) {
         }
     }
-    return unused;
 }
 
-__attribute__((constructor)) static void start(void) {
+[[gnu::constructor]] static void start() {
     // The thread inherits this mask, so that it receives none of the program's signals.
     sigset_t all, previous;
     sigfillset(&all);
     pthread_sigmask(SIG_SETMASK, &all, &previous);
 
     pthread_t thread;
-    if (pthread_create(&thread, NULL, spin, NULL) != 0) {
+    if (pthread_create(&thread, nullptr, spin, nullptr) != 0) {
         abort();
     }
-    pthread_sigmask(SIG_SETMASK, &previous, NULL);
+    pthread_sigmask(SIG_SETMASK, &previous, nullptr);
 }

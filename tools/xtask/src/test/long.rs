@@ -56,7 +56,7 @@ fn run_command(runner: &Runner<'_>, stage: &str, command: &str) -> Result<()> {
         return Err(Error::Status(SKIPPED));
     }
     if stage == "audit" && !runner.is_installed("cargo-deny") {
-        machine::cargo_install(runner, &["--no-default-features", "cargo-deny@0.20.2"])?;
+        machine::cargo_install(runner, &["--no-default-features", "cargo-deny@0.22.3"])?;
     }
 
     // A developer may be offline. In CI, a skip would hide every new advisory.

@@ -20,11 +20,6 @@ const PACKAGES: &[(&str, &str)] = &[
     ("mkfs.ext4", "e2fsprogs"),
     ("mount", "mount"),
     ("kcat", "kcat"),
-    ("javac", "default-jdk-headless"),
-    ("mvn", "maven"),
-    ("go", "golang-go"),
-    ("node", "nodejs"),
-    ("npm", "npm"),
     ("shellcheck", "shellcheck"),
     ("valgrind", "valgrind"),
     ("ip", "iproute2"),
@@ -38,11 +33,44 @@ const PACKAGES: &[(&str, &str)] = &[
     ("prometheus", "prometheus"),
 ];
 
+/// The toolchains of the third-party clients, which are newer than Debian's: the program, the argument that makes it print its
+/// version, and the oldest supported version.
+const TOOLCHAINS: &[(&str, &str, &str)] = &[
+    ("javac", "--version", "25"),
+    ("mvn", "--version", "3.10"),
+    ("go", "version", "1.27"),
+    ("node", "--version", "26"),
+    ("python3", "--version", "3.15"),
+];
+
 /// 425 is `io_uring_setup`. The flags, `SINGLE_ISSUER` and `DEFER_TASKRUN`, need Linux 6.1.
 const IO_URING_PROBE: &str = "
 long syscall(long, ...);
 int main(void) { unsigned params[30] = {0, 0, 3 << 12}; return syscall(425, 1, params) < 0; }
 ";
+
+/// Fails with a list of the toolchains that are missing or too old.
+pub(super) fn require_toolchains(runner: &Runner<'_>) -> Result<()> {
+    let mut missing = Vec::new();
+    for &(program, argument, oldest) in TOOLCHAINS {
+        let installed = process::output(runner.command(program).arg(argument)).unwrap_or_default();
+        if first_version(&installed) < first_version(oldest) {
+            missing.push(format!("{program} {oldest}"));
+        }
+    }
+
+    if missing.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Message(format!("Put these versions, or later ones, on the PATH: {}.", missing.join(", "))))
+}
+
+/// Returns the components of the first dotted number in `text`. They compare in the order of releases.
+fn first_version(text: &str) -> Vec<u32> {
+    let mut words = text.split(|character: char| !character.is_ascii_digit() && character != '.');
+    let version = words.find(|word| !word.is_empty()).unwrap_or_default();
+    version.split('.').map_while(|component| component.parse().ok()).collect()
+}
 
 pub(super) fn install_packages(runner: &Runner<'_>) -> Result<()> {
     let mut missing = Vec::new();
@@ -50,9 +78,6 @@ pub(super) fn install_packages(runner: &Runner<'_>) -> Result<()> {
         if !runner.is_installed(program) {
             missing.push(package);
         }
-    }
-    if !process::succeeds(runner.command("python3").args(["-c", "import ensurepip, venv"])) {
-        missing.push("python3-venv");
     }
     // kcat loads this plugin for Kerberos.
     let libraries = [format!("/usr/lib/{}-linux-gnu", std::env::consts::ARCH), "/usr/lib64".to_owned()];
@@ -133,4 +158,17 @@ pub(super) fn has_root(runner: &Runner<'_>) -> bool {
         return true;
     }
     Path::new("/dev/fuse").exists() && process::succeeds(runner.command("unshare").args(["--mount", "true"]))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::first_version;
+
+    #[test]
+    fn versions_compare_by_component() {
+        assert_eq!(first_version("go version go1.27.5 linux/amd64"), [1, 27, 5]);
+        assert!(first_version("Apache Maven 3.8.7\nJava version: 25.0.3") < first_version("3.10"));
+        assert!(first_version("v26.15.1") >= first_version("26"));
+        assert!(first_version("") < first_version("25"));
+    }
 }

@@ -11,7 +11,8 @@ usage: tests/run [full | long] [STAGE...] [-- NEXTEST_ARGUMENT...]
   full       stages: packages tests clients pipelines upstream lints counts. CI runs them in two jobs.
   long       the same with complete test matrices, then: doctests docs audit packaging crash mutants miri fuzz soak.
 
-The packages stage installs missing Debian packages. The full and long tiers run under cargo-nextest, which writes the time and
+The packages stage checks the toolchains and installs missing Debian packages.
+The full and long tiers run under cargo-nextest, which writes the time and
 the output of each test to target/nextest/PROFILE/junit.xml.";
 
 /// Each tier includes the stages of those before it.
