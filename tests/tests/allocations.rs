@@ -3,8 +3,6 @@
 //! Before any buffer is recycled, allocated bytes bound the number of record copies. In steady state, allocation counts
 //! measure the per-request overhead.
 
-#![expect(clippy::unwrap_used, reason = "tests fail by panicking")]
-
 use std::cell::Cell;
 
 use corelog_base::config::{BrokerConfig, MemoryBudget};

@@ -3,7 +3,7 @@
 # To use DIRECTORY/corelog instead of compiling, add: --build-context binary=DIRECTORY
 # Podman needs `--format docker`, or it drops the health check.
 
-ARG RUST_IMAGE=docker.io/library/rust:1.95.0-slim-bookworm
+ARG RUST_IMAGE=docker.io/library/rust:1.100.1-slim-bookworm
 ARG BASE_IMAGE=docker.io/library/debian:bookworm-slim
 
 FROM $RUST_IMAGE AS build

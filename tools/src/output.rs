@@ -155,7 +155,7 @@ impl Table {
         };
 
         let mut table = comfy_table::Table::new();
-        table.load_preset(presets::NOTHING).set_header(self.headings).add_rows(&self.rows);
+        table.load_style(presets::NOTHING).set_header(self.headings).add_rows(&self.rows);
         for (index, column) in table.column_iter_mut().enumerate() {
             column.set_padding((0, 2));
             if is_number(index) {

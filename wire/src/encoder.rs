@@ -17,7 +17,7 @@ pub struct Encoder {
     /// All bytes but the spliced ones.
     inline: Vec<u8>,
     /// Spliced segments and their insertion positions in `inline`, in order.
-    splices: SmallVec<[(usize, Segment); 2]>,
+    splices: SmallVec<(usize, Segment), 2>,
     /// The sum of the lengths in `splices`.
     spliced_bytes: usize,
     /// The error codes written so far.
@@ -25,7 +25,7 @@ pub struct Encoder {
 }
 
 /// The non-empty segments of a message: typically one, or three if it contains records.
-pub type Segments<S = Bytes> = SmallVec<[S; 3]>;
+pub type Segments<S = Bytes> = SmallVec<S, 3>;
 
 /// A piece of an encoded message.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -102,13 +102,12 @@ pub fn murmur2(key: &[u8]) -> u32 {
     const SEED: u32 = 0x9747_b28c;
     // Keys are shorter than 2 GiB, so the cast is lossless.
     let mut hash = SEED ^ key.len() as u32;
-    let mut words = key.chunks_exact(4);
-    for word in &mut words {
-        let word = u32::from_le_bytes(*word.first_chunk().expect("four bytes")).wrapping_mul(MULTIPLIER);
+    let (words, rest) = key.as_chunks();
+    for word in words {
+        let word = u32::from_le_bytes(*word).wrapping_mul(MULTIPLIER);
         let word = (word ^ (word >> 24)).wrapping_mul(MULTIPLIER);
         hash = hash.wrapping_mul(MULTIPLIER) ^ word;
     }
-    let rest = words.remainder();
     if !rest.is_empty() {
         hash ^= rest.iter().rev().fold(0, |word, byte| word << 8 | u32::from(*byte));
         hash = hash.wrapping_mul(MULTIPLIER);

@@ -2,7 +2,7 @@
 
 use corelog_wire::ids::TopicId;
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 use crate::io::{FileId, OpId, OpOwner, StorageTask};
 use crate::types::ShardId;

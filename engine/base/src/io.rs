@@ -733,10 +733,10 @@ pub enum LogLevel {
 }
 
 /// The steps of one operation. A single step, such as a journal commit, does not allocate.
-pub type Steps = SmallVec<[Step; 1]>;
+pub type Steps = SmallVec<Step, 1>;
 
 /// The buffers of a vectored write. A commit with one large batch has three.
-pub type Buffers = SmallVec<[Bytes; 3]>;
+pub type Buffers = SmallVec<Bytes, 3>;
 
 /// A file system operation. Paths are UTF-8, `/`-separated and relative to the data directory.
 ///

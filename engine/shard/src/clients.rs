@@ -76,7 +76,7 @@ impl Traffic {
 /// The topics that a connection has produced to or fetched from.
 #[derive(Debug, Default)]
 struct Topics {
-    keys: SmallVec<[TopicKey; 2]>,
+    keys: SmallVec<TopicKey, 2>,
     /// The index of the latest match. Clients repeat their topics in the same order, so the search starts here.
     latest: usize,
     /// The memory of the keys, including the first that did not fit.
@@ -125,7 +125,7 @@ pub(crate) struct ClientInfo {
     address: String,
     listener: ListenerId,
     /// UTF-8.
-    client_id: SmallVec<[u8; 64]>,
+    client_id: SmallVec<u8, 64>,
     /// Name and version from ApiVersions (KIP-511).
     software: (String, String),
     /// The id of its metrics subscription (KIP-714).
@@ -169,7 +169,7 @@ impl ClientInfo {
     pub(crate) fn set_client_id(&mut self, client_id: Option<&str>) {
         let client_id = shortened(client_id.unwrap_or_default()).as_bytes();
         if *self.client_id != *client_id {
-            self.client_id = SmallVec::from_slice(client_id);
+            self.client_id = SmallVec::from(client_id);
         }
     }
 

@@ -24,7 +24,7 @@ use corelog_base::types::{IdMap, LeaderEpoch, Offset, Principal, RequestId};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use smallvec::SmallVec;
 
 use crate::fetch_watches::{VisibleOffsets, WATCH_BYTES, WatchId, Watched, Watcher, Watches};
@@ -59,7 +59,7 @@ impl TopicKey {
 }
 
 /// The partitions of a fetch. A single partition needs no allocation.
-pub(crate) type FetchPartitions = SmallVec<[FetchPartition; 1]>;
+pub(crate) type FetchPartitions = SmallVec<FetchPartition, 1>;
 
 /// The fetch parameters of one partition.
 #[derive(Clone, Debug, PartialEq, Eq)]

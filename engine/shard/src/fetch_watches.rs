@@ -155,7 +155,7 @@ struct Subscribers {
     key: PartitionKey,
     /// The offsets that the first of the shards was given.
     offsets: VisibleOffsets,
-    shards: SmallVec<[ShardId; 8]>,
+    shards: SmallVec<ShardId, 8>,
 }
 
 /// The origin's side.

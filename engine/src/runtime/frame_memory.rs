@@ -227,7 +227,7 @@ impl Usage {
             let (all, large) = Self::unpack(units + Self::units(bytes, budget_class));
             (all <= limit && large <= limit / 2).then(|| units + Self::units(bytes, budget_class))
         };
-        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
+        self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()
     }
 
     fn subtract(&self, bytes: usize, budget_class: BudgetClass) {

@@ -246,7 +246,7 @@ impl Socket {
 
     /// Receives into `buffer`, up to a total length of `want`.
     pub(crate) fn receive_into(&mut self, ring: &mut Ring, mut buffer: FrameBuffer, want: usize) {
-        assert!(buffer.len() < want && want <= buffer.capacity(), "cannot receive {want} bytes into {:?}", &*buffer);
+        assert!(buffer.len() < want && want <= buffer.capacity(), "cannot receive {want} bytes into {:?}", *buffer);
         let len = (want - buffer.len()).min(RECEIVE_BYTES_MAX) as u32;
         let buf = buffer.spare_mut().as_mut_ptr().cast();
         let op = Op::RecvExact { fd: self.descriptor(), buf, len, expected: true };

@@ -18,7 +18,6 @@ use bytes::Bytes;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Disk, EIO, IoError, OpenMode, Step, is_full};
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
-use smallvec::smallvec;
 
 use crate::journal::format::COUNT_MAX;
 
@@ -216,7 +215,7 @@ impl Kind {
     fn find_len_without_header(&self, file: &[u8]) -> Option<usize> {
         let mut header = [0; HEADER_BYTES];
         let mut found = None;
-        for (index, stripe) in file.chunks_exact(STRIPE_BYTES).enumerate().skip(1) {
+        for (index, stripe) in file.as_chunks::<STRIPE_BYTES>().0.iter().enumerate().skip(1) {
             xor(&mut header, stripe);
             let len = (index + 1) * STRIPE_BYTES;
             if self.declared_ends(&header).is_some_and(|(_, declared)| declared == len) {
@@ -229,7 +228,7 @@ impl Kind {
     /// Returns the I/O steps that durably write a slot.
     pub fn write(&self, dir: &str, slot: &Slot, block: usize, ids: &mut Ids) -> Vec<Step> {
         let file = ids.file();
-        let data = smallvec![self.encode(slot, block).freeze()];
+        let data = [self.encode(slot, block).freeze()].into();
         vec![
             Step::Open { file, path: self.path(dir, slot.generation), mode: OpenMode::WRITE },
             Step::SyncDir { path: String::from(dir) },

@@ -13,7 +13,6 @@ use corelog_base::io::{Action, FileId, IoResult, LogLevel, Mark, OpId, OpenMode,
 use corelog_base::types::{Instant, Micros, Offset};
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::record_batch::{MalformedBatch, RecordBatch};
-use smallvec::smallvec;
 
 use crate::index_repair::{CHUNK_BYTES, RepairContext, WAITING_MAX};
 use crate::log::aborted::{AbortedSummary, AbortedTransaction};
@@ -217,7 +216,7 @@ impl AbortedRebuild {
                 let content: Vec<u8> = self.entries.iter().flat_map(AbortedTransaction::encode).collect();
                 vec![
                     Step::Open { file, path: self.file.path(log), mode: OpenMode::BUFFERED },
-                    Step::Write { file, offset: 0, data: smallvec![Bytes::from(content)], durable: false },
+                    Step::Write { file, offset: 0, data: [Bytes::from(content)].into(), durable: false },
                     Step::Sync { file },
                     Step::Close { file },
                     Step::SyncDir { path: log.dir() },

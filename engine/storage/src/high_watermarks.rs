@@ -100,7 +100,8 @@ impl HighWatermarks {
 
 /// Returns each partition in the payload of an entry, with its high watermark.
 pub(crate) fn decode(payload: &[u8]) -> impl Iterator<Item = ((TopicId, i32), Offset)> {
-    payload.chunks_exact(PARTITION_BYTES).map(|mut bytes| {
+    payload.as_chunks::<PARTITION_BYTES>().0.iter().map(|entry| {
+        let mut bytes = entry.as_slice();
         let topic_id = TopicId(bytes.get_u128().to_be_bytes());
         let index = bytes.get_i32_le();
         ((topic_id, index), Offset(bytes.get_i64_le()))

@@ -49,7 +49,6 @@ pub use file_set::{FileSet, JournalFile, JournalId};
 pub use format::{Durability, EntryHeader, EntryKind, JournalKind};
 pub(crate) use ring::BacklogSpace;
 pub use scan::{Corruption, Files, OpenError, RecoveredJournal, ScannedEntry};
-use smallvec::smallvec;
 pub use tag::SecretTag;
 pub(crate) use writer::CommitTimes;
 pub use writer::{EntryLocation, Journal, NewEntry};
@@ -165,7 +164,7 @@ impl Geometry {
 
         for offset in range.clone().step_by(piece) {
             let len = (range.end - offset).min(piece as u64) as usize;
-            steps.push(Step::Write { file, offset, data: smallvec![zeros.slice(..len)], durable: false });
+            steps.push(Step::Write { file, offset, data: [zeros.slice(..len)].into(), durable: false });
         }
     }
 

@@ -263,7 +263,7 @@ impl ReadId {
 }
 
 /// Whole batches as slices of the buffers that hold them, usually just one.
-pub type Slices = SmallVec<[Bytes; 1]>;
+pub type Slices = SmallVec<Bytes, 1>;
 
 /// The result of a disk read.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -53,9 +53,11 @@ pub(crate) fn read_extent(disk: &mut dyn Disk, ids: &mut Ids) -> Result<Option<L
     let content = read_file(disk, EXTENT_PATH, ids, false)?.unwrap_or_default();
     let Some((entries, crc)) = content.split_last_chunk() else { return Ok(None) };
 
-    let decode =
-        |mut entry: &[u8]| ((TopicId(entry.get_u128().to_be_bytes()), entry.get_i32()), Offset(entry.get_i64()));
-    Ok((extent_crc(entries) == *crc).then(|| entries.chunks_exact(EXTENT_ENTRY_LEN).map(decode).collect()))
+    let decode = |entry: &[u8; EXTENT_ENTRY_LEN]| {
+        let mut entry = entry.as_slice();
+        ((TopicId(entry.get_u128().to_be_bytes()), entry.get_i32()), Offset(entry.get_i64()))
+    };
+    Ok((extent_crc(entries) == *crc).then(|| entries.as_chunks().0.iter().map(decode).collect()))
 }
 
 /// Returns the steps that record the extent of all losses that are not repaired yet.

@@ -11,7 +11,6 @@ use corelog_base::config::LogDirSet;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Disk, ENOENT, IoError, OpenMode, Step};
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
-use smallvec::smallvec;
 
 use crate::journal::SecretTag;
 use crate::journal::format::COUNT_MAX;
@@ -324,7 +323,7 @@ impl Superblock {
         for path in [PATHS[self.first], PATHS[1 - self.first]] {
             let file = ids.file();
             steps.push(Step::Open { file, path: path.to_string(), mode: OpenMode::WRITE });
-            steps.push(Step::Write { file, offset: 0, data: smallvec![bytes.clone()], durable: false });
+            steps.push(Step::Write { file, offset: 0, data: [bytes.clone()].into(), durable: false });
             steps.push(Step::Sync { file });
             steps.push(Step::Close { file });
             steps.push(Step::SyncDir { path: String::new() });

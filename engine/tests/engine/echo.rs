@@ -126,7 +126,7 @@ impl Echo {
             b'S' => {
                 let mut ranges = Vec::new();
                 let mut steps = Vec::new();
-                for part in frame[HEAD..].chunks_exact(12) {
+                for part in frame[HEAD..].as_chunks::<12>().0 {
                     self.ops += 1;
                     let file = FileId(1_000 + self.ops);
                     let position = u64::from_be_bytes(part[..8].try_into().unwrap());

@@ -253,7 +253,7 @@ impl<T: Field> Field for Vec<T> {
     }
 }
 
-impl<A: smallvec::Array<Item: Field>> Field for SmallVec<A> {
+impl<T: Field, const N: usize> Field for SmallVec<T, N> {
     fn write(&self, out: &mut Vec<u8>) -> Result<(), EncodeError> {
         write_list(self, out)
     }

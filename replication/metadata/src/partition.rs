@@ -19,7 +19,7 @@ use crate::limits;
 use crate::recovery::{LogReport, RecoveryState};
 
 /// Distinct broker ids. Short lists are stored inline.
-pub type BrokerList = SmallVec<[BrokerId; 4]>;
+pub type BrokerList = SmallVec<BrokerId, 4>;
 
 /// The replicas, leader and ISR of a partition.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -45,7 +45,7 @@ pub struct PartitionAssignment {
     /// The replicas that completing the current reassignment removes.
     pub removing: BrokerList,
     /// The non-zero values of [`Self::assigned_at`].
-    pub assigned: SmallVec<[(BrokerId, u64); 1]>,
+    pub assigned: SmallVec<(BrokerId, u64), 1>,
     /// The brokers that have moved their replica to a shard of their choice. An entry outlives the replica, so that a later
     /// replica is created on the shard that removes the files of this one.
     pub shards: Vec<ShardAssignment>,

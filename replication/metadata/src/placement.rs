@@ -82,7 +82,7 @@ impl Placement {
         let others = (0..brokers - 1).map(|step| (leader + 1 + (distance + step) % (brokers - 1)) % brokers);
         let fenced = rotated(&self.fenced, start + partition);
 
-        let mut replicas = BrokerList::from_slice(&[self.ring[leader].id]);
+        let mut replicas = BrokerList::from([self.ring[leader].id]);
         self.fill(&mut replicas, factor, others.map(|at| self.ring[at]).chain(fenced));
 
         // In between, vary the first follower, so that the leaders of a failed broker do not all move to the same one.

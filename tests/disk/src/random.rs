@@ -1,7 +1,7 @@
 //! Seeded random numbers (SplitMix64) for reproducible runs.
 
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 /// A deterministic random number generator.
 #[derive(Clone, Debug)]

@@ -74,11 +74,9 @@ impl Files {
 
     /// Applies the edits encoded in `input`.
     pub(crate) fn edit(&mut self, input: &[u8]) {
-        for edit in input.chunks_exact(EDIT_BYTES).take(EDITS_MAX) {
-            let [opcode, parameter, position_low, position_high, number @ ..] = edit else {
-                unreachable!("an edit has its size")
-            };
-            let number = i32::from_le_bytes(number.try_into().expect("four bytes are left"));
+        for edit in input.as_chunks::<EDIT_BYTES>().0.iter().take(EDITS_MAX) {
+            let [opcode, parameter, position_low, position_high, number @ ..] = edit;
+            let number = i32::from_le_bytes(*number);
             let positions = &self.positions[usize::from(opcode >> 7)];
             if positions.is_empty() {
                 continue;

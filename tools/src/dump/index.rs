@@ -123,7 +123,7 @@ pub(super) fn dump_offsets(
     let bytes = read_entries(file, len, OFFSET_ENTRY_BYTES, report)?;
 
     let mut last: Option<(i64, u64)> = None;
-    for (number, entry) in bytes.chunks_exact(OFFSET_ENTRY_BYTES).enumerate() {
+    for (number, entry) in bytes.as_chunks::<OFFSET_ENTRY_BYTES>().0.iter().enumerate() {
         let at = (number * OFFSET_ENTRY_BYTES) as u64;
         let offset = base + i64::from(be_u32(entry, 0));
         let position = u64::from(be_u32(entry, 4));
@@ -167,7 +167,7 @@ pub(super) fn dump_times(
     let bytes = read_entries(file, len, TIME_ENTRY_BYTES, report)?;
 
     let mut last: Option<(i64, i64)> = None;
-    for (number, entry) in bytes.chunks_exact(TIME_ENTRY_BYTES).enumerate() {
+    for (number, entry) in bytes.as_chunks::<TIME_ENTRY_BYTES>().0.iter().enumerate() {
         let at = (number * TIME_ENTRY_BYTES) as u64;
         let timestamp = (i64::from(be_u32(entry, 0)) << 32) | i64::from(be_u32(entry, 4));
         let offset = base + i64::from(be_u32(entry, 8));

@@ -6,7 +6,7 @@ use alloc::vec::Vec;
 
 use corelog_base::types::{ConnectionId, LeaderEpoch, Offset};
 use proptest::prelude::*;
-use smallvec::smallvec;
+use smallvec::SmallVec;
 
 use super::*;
 
@@ -72,7 +72,7 @@ fn unexpected_epochs_are_rejected() {
     assert_eq!(poll(&mut sessions, 0, id + 1, 1), Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND));
     assert_eq!(poll(&mut sessions, 0, 0, 1), Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND));
     let by_name = SessionRequest { uses_topic_ids: false, ..request(id, 3) };
-    let error = sessions.begin(0, by_name, &mut smallvec![], [].into_iter());
+    let error = sessions.begin(0, by_name, &mut SmallVec::new(), [].into_iter());
     assert_eq!(error, Err(ErrorCode::FETCH_SESSION_TOPIC_ID_ERROR));
 }
 
@@ -86,7 +86,7 @@ fn epoch_wraps_to_one() {
 fn superseded_fetch_is_rejected() {
     let mut sessions = FetchSessions::new(10, 16 << 20, 1);
     let id = open(&mut sessions, 0, vec![requested(1, 0, 0)]);
-    let mut partitions = smallvec![];
+    let mut partitions = SmallVec::new();
     let first = sessions.begin(0, request(id, 1), &mut partitions, [].into_iter()).unwrap();
     let second = sessions.begin(0, request(id, 2), &mut partitions, [].into_iter()).unwrap();
     let late = sessions.finish(0, &first, &partitions, &[without_records(1)], &mut [true]);
@@ -99,7 +99,7 @@ fn initial_and_final_epochs_close_the_session() {
     let mut sessions = FetchSessions::new(10, 16 << 20, 1);
     for epoch in [INITIAL_EPOCH, FINAL_EPOCH] {
         let id = open(&mut sessions, 0, vec![requested(1, 0, 0)]);
-        sessions.begin(0, request(id, epoch), &mut smallvec![requested(2, 0, 0)], [].into_iter()).unwrap();
+        sessions.begin(0, request(id, epoch), &mut [requested(2, 0, 0)].into(), [].into_iter()).unwrap();
         assert_eq!(poll(&mut sessions, 0, id, 1), Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND));
         assert_eq!(sessions.size(), (0, 0));
     }
@@ -110,7 +110,7 @@ fn forgetting_everything_ends_the_session() {
     let mut sessions = FetchSessions::new(10, 16 << 20, 1);
     let id = open(&mut sessions, 0, vec![requested(1, 0, 0), requested(1, 1, 0)]);
     let forgotten = [(id_key(1), 0), (id_key(1), 1), (id_key(9), 9)];
-    let context = sessions.begin(0, request(id, 1), &mut smallvec![], forgotten.into_iter());
+    let context = sessions.begin(0, request(id, 1), &mut SmallVec::new(), forgotten.into_iter());
     assert_eq!(context, Ok(FetchContext::Sessionless));
     assert_eq!(sessions.size(), (0, 0));
 }
@@ -121,7 +121,7 @@ fn partitions_with_records_go_to_the_end() {
     let id = open(&mut sessions, 0, vec![requested(1, 0, 0), requested(1, 1, 0), requested(1, 2, 0)]);
     let order =
         |partitions: &[FetchPartition]| partitions.iter().map(|requested| requested.partition).collect::<Vec<_>>();
-    let mut partitions = smallvec![];
+    let mut partitions = SmallVec::new();
     for (epoch, expected) in [(1, [0, 1, 2]), (2, [1, 2, 0]), (3, [2, 0, 1]), (4, [0, 1, 2])] {
         let context = sessions.begin(0, request(id, epoch), &mut partitions, [].into_iter()).unwrap();
         assert_eq!(order(&partitions), expected);
@@ -137,7 +137,7 @@ fn partition_is_resent_after_an_error() {
     let mut sessions = FetchSessions::new(10, 16 << 20, 1);
     let id = open(&mut sessions, 0, vec![requested(1, 0, 0)]);
     let error = PartitionResponseState { error: ErrorCode::NOT_LEADER_OR_FOLLOWER, ..without_records(-1) };
-    let mut partitions = smallvec![];
+    let mut partitions = SmallVec::new();
     for (epoch, state, expected) in [
         (1, without_records(0), false),
         (2, error, true),
@@ -189,7 +189,7 @@ fn partitions_are_bounded() {
     assert_eq!(open(&mut sessions, 0, of(limits::FETCH_SESSION_PARTITIONS_MAX + 1)), NO_SESSION);
     let id = open(&mut sessions, 0, of(limits::FETCH_SESSION_PARTITIONS_MAX));
     assert_ne!(id, NO_SESSION);
-    let added = sessions.begin(0, request(id, 1), &mut smallvec![requested(2, 0, 0)], [].into_iter());
+    let added = sessions.begin(0, request(id, 1), &mut [requested(2, 0, 0)].into(), [].into_iter());
     assert_eq!(added, Err(ErrorCode::FETCH_SESSION_ID_NOT_FOUND), "an oversized session is closed");
     assert_eq!(sessions.size(), (0, 0));
 }

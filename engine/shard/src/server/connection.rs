@@ -444,7 +444,7 @@ mod tests {
     use core::net::{Ipv4Addr, SocketAddr};
 
     use proptest::prelude::*;
-    use smallvec::smallvec;
+    use smallvec::SmallVec;
 
     use super::*;
 
@@ -467,14 +467,14 @@ mod tests {
         let second = connection.begin();
         let third = connection.begin();
         assert_eq!((first, second, third), (0, 1, 2));
-        connection.complete(third, smallvec![piece(b"third")]);
+        connection.complete(third, [piece(b"third")].into());
         assert_eq!(connection.pop_response(), None);
-        connection.complete(first, smallvec![piece(b"first")]);
-        assert_eq!(connection.pop_response(), Some(smallvec![piece(b"first")]));
+        connection.complete(first, [piece(b"first")].into());
+        assert_eq!(connection.pop_response(), Some([piece(b"first")].into()));
         assert_eq!(connection.pop_response(), None);
-        connection.complete(second, smallvec![]);
-        assert_eq!(connection.pop_response(), Some(smallvec![]));
-        assert_eq!(connection.pop_response(), Some(smallvec![piece(b"third")]));
+        connection.complete(second, SmallVec::new());
+        assert_eq!(connection.pop_response(), Some(SmallVec::new()));
+        assert_eq!(connection.pop_response(), Some([piece(b"third")].into()));
         assert_eq!(connection.pop_response(), None);
         assert!(connection.is_idle());
         assert_eq!(connection.held(), (0, 0, 0));
@@ -486,8 +486,8 @@ mod tests {
         let mut connection = connection();
         let number = connection.begin();
         connection.begin();
-        connection.complete(number, smallvec![]);
-        connection.complete(number, smallvec![]);
+        connection.complete(number, SmallVec::new());
+        connection.complete(number, SmallVec::new());
     }
 
     #[test]
@@ -501,7 +501,7 @@ mod tests {
         assert_eq!(connection.poll_pause(), None);
         for number in 0..limits::PIPELINED_REQUESTS_MAX / 2 {
             assert_eq!(connection.poll_pause(), None, "at {number}");
-            connection.complete(number as u64, smallvec![]);
+            connection.complete(number as u64, SmallVec::new());
             connection.pop_response();
         }
         assert_eq!(connection.poll_pause(), Some(false));
@@ -512,11 +512,11 @@ mod tests {
         let mut connection = connection();
         connection.begin();
         let second = connection.begin();
-        connection.complete(second, smallvec![piece(&[0; limits::PIPELINED_BYTES_MAX])]);
+        connection.complete(second, [piece(&[0; limits::PIPELINED_BYTES_MAX])].into());
         assert_eq!(connection.poll_pause(), Some(true));
         connection.push_frame(Bytes::from_static(b"later"));
         assert_eq!(connection.next_frame(), None);
-        connection.complete(0, smallvec![]);
+        connection.complete(0, SmallVec::new());
         while connection.pop_response().is_some() {}
         assert_eq!(connection.poll_pause(), None, "the input queue comes first");
         assert_eq!(connection.take_frame(), Some(Bytes::from_static(b"later")));
@@ -540,7 +540,7 @@ mod tests {
             let number = connection.begin();
             connection.push_frame(frame(second));
             assert_eq!(connection.next_frame().is_some(), is_dispatched, "{second} after {first}");
-            connection.complete(number, smallvec![]);
+            connection.complete(number, SmallVec::new());
             assert_eq!(connection.next_frame().is_some(), is_dispatched, "the response is still queued");
             connection.pop_response();
             assert!(connection.next_frame().is_some());
@@ -568,7 +568,7 @@ mod tests {
                 prop_assert_eq!(connection.begin(), number);
             }
             for (position, number) in order.iter().enumerate() {
-                connection.complete(*number, smallvec![piece(&number.to_be_bytes())]);
+                connection.complete(*number, [piece(&number.to_be_bytes())].into());
                 if position % (early + 1) == 0 {
                     while let Some(pieces) = connection.pop_response() {
                         responses.push(pieces[0].clone());

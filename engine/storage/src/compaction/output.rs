@@ -8,7 +8,6 @@ use corelog_base::io::{OpenMode, Step};
 use corelog_base::types::Offset;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
 use corelog_wire::record_batch::RecordBatch;
-use smallvec::smallvec;
 
 use crate::compaction::filter::MaxTimestamp;
 use crate::log::aborted::{self, AbortedSummary, AbortedTransaction};
@@ -102,7 +101,7 @@ impl Output {
 
         let (file, mut steps) = self.open(p, ids);
         if whole > 0 {
-            steps.push(Step::Write { file, offset: self.written, data: smallvec![data.freeze()], durable: false });
+            steps.push(Step::Write { file, offset: self.written, data: [data.freeze()].into(), durable: false });
         }
         self.written += whole as u64;
         steps.push(Step::Close { file });
@@ -132,7 +131,7 @@ impl Output {
                 data = larger;
             }
             data.pad_with_zeros_to(len);
-            steps.push(Step::Write { file, offset: self.written, data: smallvec![data.freeze()], durable: false });
+            steps.push(Step::Write { file, offset: self.written, data: [data.freeze()].into(), durable: false });
         }
         steps.push(Step::SetLen { file, len: self.segment.len });
         steps.push(Step::Sync { file });

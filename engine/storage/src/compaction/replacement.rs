@@ -79,8 +79,8 @@ impl Replacement {
             self.aborted.first_offset.0 as u64,
         ];
         let mut out = [0; FIELDS * 8];
-        for (to, field) in out.chunks_exact_mut(8).zip(fields) {
-            to.copy_from_slice(&field.to_le_bytes());
+        for (to, field) in out.as_chunks_mut().0.iter_mut().zip(fields) {
+            *to = field.to_le_bytes();
         }
         out
     }

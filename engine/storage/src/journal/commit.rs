@@ -82,7 +82,7 @@ pub(super) struct PendingCommit {
     /// Usable capacity. The buffer must never reallocate.
     capacity: usize,
     /// Zero-copy blocks, each with its insertion point in `buffer`.
-    borrowed: SmallVec<[(usize, Bytes); 1]>,
+    borrowed: SmallVec<(usize, Bytes), 1>,
     borrowed_len: usize,
     /// Offset of the commit header in `buffer`: one block if a file header precedes it, else 0.
     header_at: usize,

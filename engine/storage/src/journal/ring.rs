@@ -16,7 +16,6 @@ use corelog_base::ids::Ids;
 use corelog_base::io::{Action, FileId, IoError, LogLevel, Mark, OpId, OpenMode, Step, StorageTask, is_transient};
 use corelog_base::types::{Instant, Micros};
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
-use smallvec::smallvec;
 
 use super::archiver::{Archiver, KeptFile};
 use super::demand::{Demand, PeakDemand};
@@ -847,7 +846,7 @@ pub(super) fn retirement_steps(geometry: &Geometry, slot: u32, file: FileId, che
     header.pad_with_zeros_to(block);
 
     Vec::from([
-        Step::Write { file, offset: 0, data: smallvec![header.freeze()], durable: true },
+        Step::Write { file, offset: 0, data: [header.freeze()].into(), durable: true },
         Step::SetLen { file, len: block as u64 },
         Step::Sync { file },
         // The name of a file whose preparation failed may still be volatile.

@@ -9,7 +9,6 @@ use alloc::vec::Vec;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Disk, EWOULDBLOCK, FileId, IoError, Step, is_full};
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
-use smallvec::smallvec;
 
 use super::archive::creation_steps;
 use super::archiver::Archiver;
@@ -242,7 +241,7 @@ impl RecoveredJournal {
         let block = self.geometry.block;
         let mut zeros = AlignedBuf::with_capacity_and_align(block, block.max(ALIGN));
         zeros.pad_with_zeros_to(block);
-        let data = smallvec![zeros.freeze()];
+        let data = [zeros.freeze()].into();
         disk.run(Step::Write { file, offset: 0, data, durable: true }).map_err(context)?;
         Ok(())
     }

@@ -15,7 +15,6 @@ use bytes::Bytes;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Action, CommitPhase, IoError, OpId, Step};
 use corelog_base::types::{Instant, LeaderEpoch, Micros, Offset};
-use smallvec::smallvec;
 
 use super::commit::{CommitBufferPool, CommitLocation, PendingCommit};
 use super::format::{
@@ -836,7 +835,7 @@ impl Journal {
 
         let op = ids.op();
         let step = Step::Write { file: self.ring.file(slot), offset, data, durable };
-        actions.push(Action::Io { op, steps: smallvec![step] });
+        actions.push(Action::Io { op, steps: [step].into() });
 
         self.writes.push((op, sequence));
         self.submitted_bytes += write_len as u64;

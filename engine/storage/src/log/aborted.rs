@@ -17,7 +17,6 @@ use corelog_base::ids::Ids;
 use corelog_base::io::{OpenMode, Step};
 use corelog_base::types::Offset;
 use rkyv::{Archive, Deserialize, Serialize};
-use smallvec::smallvec;
 
 /// Extension of the files.
 pub const EXTENSION: &str = "txnindex";
@@ -122,7 +121,7 @@ pub(crate) fn write_steps<'a>(
     let len = offset + content.len() as u64;
     vec![
         Step::Open { file, path, mode: OpenMode::BUFFERED },
-        Step::Write { file, offset, data: smallvec![Bytes::from(content)], durable: false },
+        Step::Write { file, offset, data: [Bytes::from(content)].into(), durable: false },
         Step::SetLen { file, len },
         Step::Sync { file },
         Step::Close { file },

@@ -135,7 +135,7 @@ impl SegmentIndex {
     /// Decodes both files up to the first entry that is out of order or points at or past `valid_len`.
     pub fn decode(offset_file: &[u8], time_file: &[u8], valid_len: u64) -> Self {
         let mut index = Self::default();
-        for raw in offset_file.chunks_exact(OFFSET_ENTRY_BYTES) {
+        for raw in offset_file.as_chunks::<OFFSET_ENTRY_BYTES>().0 {
             let entry = OffsetEntry { relative_offset: be_u32(&raw[..4]), position: be_u32(&raw[4..]) };
             let in_order = index
                 .offsets
@@ -147,7 +147,7 @@ impl SegmentIndex {
             index.offsets.push(entry);
         }
 
-        for raw in time_file.chunks_exact(TIME_ENTRY_BYTES) {
+        for raw in time_file.as_chunks::<TIME_ENTRY_BYTES>().0 {
             let timestamp_ms = (i64::from(be_u32(&raw[..4])) << 32) | i64::from(be_u32(&raw[4..8]));
             let entry = TimeEntry { timestamp_ms, relative_offset: be_u32(&raw[8..]) };
             // Power loss can tear an entry between its two fields.

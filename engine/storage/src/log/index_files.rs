@@ -11,7 +11,6 @@ use corelog_base::ids::Ids;
 use corelog_base::io::{OpenMode, Step};
 use corelog_base::types::Offset;
 use corelog_wire::record_batch::HEADER_LEN;
-use smallvec::smallvec;
 
 use crate::log::index::{OFFSET_ENTRY_BYTES, SegmentIndex, TIME_ENTRY_BYTES, encode_offsets, encode_times};
 use crate::log::partition_log::WriteBackPlan;
@@ -96,7 +95,7 @@ pub(crate) fn write_steps_named(
         let end = (at + content.len()) as u64;
         steps.push(Step::Open { file, path: name(extension), mode: OpenMode::BUFFERED });
         if !content.is_empty() {
-            steps.push(Step::Write { file, offset: at as u64, data: smallvec![Bytes::from(content)], durable: false });
+            steps.push(Step::Write { file, offset: at as u64, data: [Bytes::from(content)].into(), durable: false });
         }
         if last {
             steps.push(Step::SetLen { file, len: end });

@@ -37,7 +37,7 @@ pub(crate) fn groups(backlog: &Backlog, journal: JournalId) -> Vec<Vec<Span>> {
             continue;
         }
         for level in segment.chunk_by(|a, b| a.level == b.level) {
-            groups.extend(level.chunks_exact(FANOUT).map(<[Span]>::to_vec));
+            groups.extend(level.as_chunks::<FANOUT>().0.iter().map(|group| group.to_vec()));
         }
     }
     groups

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use corelog_base::io::{EIO, ENOENT, EWOULDBLOCK, IoError, IoResult, OpenMode, Step};
 use corelog_base::types::Offset;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
-use smallvec::smallvec;
 
 use crate::log::partition_log::PartitionLog;
 use crate::log::segment::Segment;
@@ -172,7 +171,7 @@ impl FileCopier {
             let mut buffer = AlignedBuf::with_capacity_and_align(len, io.block.max(ALIGN));
             buffer.extend_from_slice(data);
             buffer.pad_with_zeros_to(len);
-            steps.push(Step::Write { file, offset: self.position, data: smallvec![buffer.freeze()], durable: false });
+            steps.push(Step::Write { file, offset: self.position, data: [buffer.freeze()].into(), durable: false });
         }
         if ends_file {
             steps.push(Step::SetLen { file, len: self.position + data.len() as u64 });

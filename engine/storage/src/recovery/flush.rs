@@ -9,7 +9,6 @@ use bytes::Bytes;
 use corelog_base::ids::Ids;
 use corelog_base::io::{Disk, IoError, OpenMode, Step};
 use corelog_base::types::Offset;
-use smallvec::smallvec;
 
 use super::run_chain;
 use crate::journal::archive::creation_steps;
@@ -60,7 +59,7 @@ impl ListFiles {
             let mut steps = creation_steps(geometry.id.log_dir);
             steps.push(Step::Open { file, path: geometry.id.archive_path(ordinal), mode: OpenMode::BUFFERED });
             if !lists.is_empty() {
-                steps.push(Step::Write { file, offset: 0, data: smallvec![lists.into()], durable: false });
+                steps.push(Step::Write { file, offset: 0, data: [lists.into()].into(), durable: false });
             }
             steps.extend([Step::SetLen { file, len }, Step::Close { file }]);
             run_chain(disk, steps)?;

@@ -10,7 +10,6 @@ use corelog_base::io::{EIO, FileId, IoError, OpenMode};
 use corelog_test_disk::RateLimit;
 use estimator::{Estimator, Sample};
 use model::Workload;
-use smallvec::smallvec;
 
 use super::*;
 use crate::JournalWatermarks;
@@ -326,7 +325,7 @@ fn spaced_commits_of_all_shards_start_together() {
 #[test]
 fn pieces_preserve_data_and_error_index() {
     let bytes: Bytes = (0..600 << 10).map(|index: u32| (index % 251) as u8).collect();
-    let data = smallvec![bytes.slice(..4_096), bytes.slice(4_096..)];
+    let data = [bytes.slice(..4_096), bytes.slice(4_096..)].into();
     let write = Step::Write { file: FILE, offset: 8_192, data, durable: false };
     let mut chain =
         Chain::new(OpId(1), vec![Step::Allocate { file: FILE, len: MIB }, write, Step::Sync { file: FILE }]);

@@ -10,7 +10,6 @@ use corelog_base::ids::Ids;
 use corelog_base::io::{Buffers, EEXIST, IoError, OpenMode, Step, WRITE_PIECE_BYTES, is_transient};
 use corelog_base::types::Offset;
 use corelog_wire::buffer::{ALIGN, AlignedBuf};
-use smallvec::smallvec;
 
 use crate::backlog::files::SpanFiles;
 use crate::backlog::read::RangeData;
@@ -160,7 +159,7 @@ impl SpanData {
 
 impl From<RangeData> for SpanData {
     fn from(RangeData { spans, bytes, files, .. }: RangeData) -> Self {
-        Self { spans, blocks: if bytes.is_empty() { smallvec![] } else { smallvec![bytes] }, files }
+        Self { spans, blocks: if bytes.is_empty() { Buffers::new() } else { [bytes].into() }, files }
     }
 }
 
@@ -326,7 +325,7 @@ pub(crate) fn finalize_steps(p: &PartitionLog, dir: &str, block: usize, ids: &mu
             data.extend_from_slice(piece);
         }
         data.pad_with_zeros_to(len.next_multiple_of(block));
-        steps.push(Step::Write { file, offset: from, data: smallvec![data.freeze()], durable: false });
+        steps.push(Step::Write { file, offset: from, data: [data.freeze()].into(), durable: false });
     }
     steps.push(Step::SetLen { file, len: active.len });
     steps.push(Step::Sync { file });
@@ -382,7 +381,7 @@ pub fn write_small_file(path: String, content: Vec<u8>, ids: &mut Ids, steps: &m
     steps.push(Step::Open { file, path, mode: OpenMode::BUFFERED });
     steps.push(Step::SetLen { file, len });
     if len > 0 {
-        steps.push(Step::Write { file, offset: 0, data: smallvec![Bytes::from(content)], durable: false });
+        steps.push(Step::Write { file, offset: 0, data: [Bytes::from(content)].into(), durable: false });
     }
     steps.push(Step::Sync { file });
     steps.push(Step::Close { file });

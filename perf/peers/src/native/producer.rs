@@ -93,7 +93,7 @@ fn template() -> Vec<u8> {
 fn records(template: &[u8], due: Due) -> Vec<Bytes> {
     let mut batch = BytesMut::from(&template[..due.count as usize * RECORD_BYTES]);
     let step = |i: usize| (due.last - due.first) * i as u64 / (due.count - 1).max(1);
-    for (i, record) in batch.chunks_exact_mut(RECORD_BYTES).enumerate() {
+    for (i, record) in batch.as_chunks_mut::<RECORD_BYTES>().0.iter_mut().enumerate() {
         record[..DUE_BYTES].copy_from_slice(&(due.first + step(i)).to_le_bytes());
     }
 

@@ -3,7 +3,7 @@
 use core::time::Duration;
 
 use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{RngCore, SeedableRng};
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 pub(super) const TICK: Duration = Duration::from_millis(20);
 /// Ticks between a leader's heartbeats.

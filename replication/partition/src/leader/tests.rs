@@ -218,9 +218,9 @@ impl Model {
         let current = high_watermark(&self.log);
         assert!((committed..=self.log.durable_end()).contains(&current));
         let assignment = self.assignment();
-        for follower in 0..FOLLOWERS {
+        for (follower, &stored) in self.stored.iter().enumerate() {
             let is_candidate = assignment.isr.contains(&id(follower)) || assignment.elr.contains(&id(follower));
-            assert!(!is_candidate || self.stored[follower] >= current, "{follower} lacks records: {assignment:?}");
+            assert!(!is_candidate || stored >= current, "{follower} lacks records: {assignment:?}");
         }
     }
 

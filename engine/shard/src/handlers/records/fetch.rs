@@ -36,7 +36,7 @@ use corelog_wire::array::Array;
 use corelog_wire::error_code::ErrorCode;
 use corelog_wire::ids::TopicId;
 use corelog_wire::primitives::Records;
-use smallvec::{SmallVec, smallvec};
+use smallvec::SmallVec;
 use sub_fetch::{InboundSubFetch, OutboundSubFetch, Remote, RemoteStage};
 
 use crate::context::Context;
@@ -80,7 +80,7 @@ pub(crate) struct DelayedFetch {
     context: FetchContext,
     partitions: FetchPartitions,
     /// Parallel to `partitions`.
-    state: SmallVec<[PartitionState; 1]>,
+    state: SmallVec<PartitionState, 1>,
     min_bytes: u64,
     max_bytes: usize,
     is_read_committed: bool,
@@ -769,9 +769,9 @@ impl DelayedFetch {
         }
 
         // An incremental response omits the partitions that have not changed.
-        let response_state: SmallVec<[PartitionResponseState; 1]> =
+        let response_state: SmallVec<PartitionResponseState, 1> =
             (0..self.state.len()).map(|index| self.response_state(services, cx, index)).collect();
-        let mut send: SmallVec<[bool; 8]> = smallvec![true; response_state.len()];
+        let mut send: SmallVec<bool, 8> = core::iter::repeat_n(true, response_state.len()).collect();
         let session_id =
             match services.sessions.finish(now_ms(cx), &self.context, &self.partitions, &response_state, &mut send) {
                 Ok(session_id) => session_id,
@@ -784,15 +784,15 @@ impl DelayedFetch {
         let aborted: Vec<_> = (sent().flat_map(|(_, state)| state.records.aborted()))
             .map(|it| AbortedTransaction { producer_id: it.producer_id, first_offset: it.first_offset.0 })
             .collect();
-        let mut data: SmallVec<[PartitionData<'_>; 1]> = SmallVec::with_capacity(response_state.len());
+        let mut data: SmallVec<PartitionData<'_>, 1> = SmallVec::with_capacity(response_state.len());
         let mut rest = &aborted[..];
         data.extend(sent().map(|(requested, state)| {
             let aborted = rest.split_off(..state.records.aborted().len()).expect("each partition has its part");
             self.partition_data(requested, state, aborted)
         }));
-        let mut topics: SmallVec<[&TopicKey; 8]> = SmallVec::with_capacity(response_state.len());
+        let mut topics: SmallVec<&TopicKey, 8> = SmallVec::with_capacity(response_state.len());
         topics.extend(sent().map(|(requested, _)| &requested.topic));
-        let mut responses: SmallVec<[FetchableTopicResponse<'_>; 1]> = SmallVec::new();
+        let mut responses: SmallVec<FetchableTopicResponse<'_>, 1> = SmallVec::new();
         group_by_topic(&topics, &data, &mut responses);
 
         let endpoints = self.endpoints(cx.metadata.image(), cx.config);
@@ -877,7 +877,7 @@ impl DelayedFetch {
 fn group_by_topic<'a>(
     topics: &[&'a TopicKey],
     data: &'a [PartitionData<'a>],
-    responses: &mut SmallVec<[FetchableTopicResponse<'a>; 1]>,
+    responses: &mut SmallVec<FetchableTopicResponse<'a>, 1>,
 ) {
     let mut first = 0;
     for run in topics.chunk_by(|a, b| a == b) {

@@ -67,9 +67,9 @@ pub(crate) struct DelayedProduce {
     to: ReplyTo,
     is_subrequest: bool,
     acks: i16,
-    topics: SmallVec<[TopicResult; 1]>,
+    topics: SmallVec<TopicResult, 1>,
     /// The partitions of all topics.
-    partitions: SmallVec<[PartitionResult; 1]>,
+    partitions: SmallVec<PartitionResult, 1>,
     /// Shards with an outstanding sub-request.
     pending_shards: Vec<ShardId>,
     /// Set if each sub-request has only the batches of its shard.

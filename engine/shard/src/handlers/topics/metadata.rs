@@ -345,7 +345,7 @@ impl TopicLookup<'_> {
 }
 
 /// Broker ids as in a response.
-pub(super) type NodeIds = SmallVec<[i32; 4]>;
+pub(super) type NodeIds = SmallVec<i32, 4>;
 
 pub(super) fn node_ids(brokers: &[BrokerId]) -> NodeIds {
     brokers.iter().map(|id| id.0).collect()

@@ -6,7 +6,6 @@ use core::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use corelog_base::io::WriteCounter;
 use corelog_test_disk::{RateLimit, RateLimiter};
-use smallvec::smallvec;
 
 use super::super::*;
 use super::{FILE, MIB};
@@ -85,7 +84,7 @@ struct Model {
 }
 
 fn write(bytes: u64, durable: bool) -> Step {
-    Step::Write { file: FILE, offset: 0, data: smallvec![Bytes::from_static(&ZEROS[..bytes as usize])], durable }
+    Step::Write { file: FILE, offset: 0, data: [Bytes::from_static(&ZEROS[..bytes as usize])].into(), durable }
 }
 
 fn read(bytes: u64) -> Step {

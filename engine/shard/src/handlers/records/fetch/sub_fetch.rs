@@ -145,7 +145,7 @@ impl DelayedFetch {
 
     /// Divides the unused part of a byte limit evenly among the shards that may still return records.
     pub(super) fn per_shard_bytes(&self, bytes: usize) -> usize {
-        let mut shards: SmallVec<[ShardId; 32]> = self.pending_shards().collect();
+        let mut shards: SmallVec<ShardId, 32> = self.pending_shards().collect();
         for remote in self.state.iter().filter_map(|state| state.remote) {
             if remote.stage == RemoteStage::Unknown && !shards.contains(&remote.shard) {
                 shards.push(remote.shard);
@@ -158,7 +158,7 @@ impl DelayedFetch {
     /// after its response.
     pub(super) fn scatter(&mut self, env: &mut Env<'_>, max_bytes: usize) {
         self.needs_scatter = false;
-        let mut unknown = SmallVec::<[(ShardId, usize); 8]>::new();
+        let mut unknown = SmallVec::<(ShardId, usize), 8>::new();
         for (entry, state) in self.state.iter_mut().enumerate() {
             if let Some(remote) = &mut state.remote
                 && remote.stage == RemoteStage::Unknown

@@ -69,12 +69,12 @@ pub(super) fn respond(
         cx.quotas.throttle_ms(client, Kind::Produce, now).max(cx.quotas.throttle_ms(client, Kind::Request, now));
 
     // The response borrows its nested lists, so they are built from the inside out.
-    let record_errors: SmallVec<[Vec<BatchIndexAndErrorMessage<'_>>; 1]> =
+    let record_errors: SmallVec<Vec<BatchIndexAndErrorMessage<'_>>, 1> =
         results.iter().map(PartitionResult::record_errors).collect();
     let version = to.version;
     let rows = results.iter().zip(&record_errors);
-    let partitions: SmallVec<[_; 1]> = rows.map(|(partition, errors)| partition.response(version, errors)).collect();
-    let responses: SmallVec<[_; 1]> = topics
+    let partitions: SmallVec<_, 1> = rows.map(|(partition, errors)| partition.response(version, errors)).collect();
+    let responses: SmallVec<_, 1> = topics
         .iter()
         .map(|topic| {
             let (name, topic_id) = topic.name.get();

@@ -20,8 +20,8 @@ use super::PartitionResult;
 pub(crate) struct ProducePart {
     acks: i16,
     timeout_ms: i32,
-    topics: SmallVec<[PartTopic; 1]>,
-    batches: SmallVec<[PartBatch; 2]>,
+    topics: SmallVec<PartTopic, 1>,
+    batches: SmallVec<PartBatch, 2>,
 }
 
 #[derive(Debug)]
@@ -54,7 +54,7 @@ struct Owner {
     /// `None` once it has been sent.
     part: Option<ProducePart>,
     /// The index in the whole request of each batch of the part.
-    entries: SmallVec<[usize; 2]>,
+    entries: SmallVec<usize, 2>,
 }
 
 impl SplitRequest {
@@ -122,12 +122,12 @@ impl ProducePart {
 
     /// Calls `handle` with a request that has only the batches of this part.
     pub(super) fn with_request<T>(&self, handle: impl FnOnce(&ProduceRequest<'_>) -> T) -> T {
-        let mut batches = SmallVec::<[_; 8]>::with_capacity(self.batches.len());
+        let mut batches = SmallVec::<_, 8>::with_capacity(self.batches.len());
         for batch in &self.batches {
             batches.push(PartitionProduceData { index: batch.partition, records: batch.records.as_deref() });
         }
 
-        let mut topics = SmallVec::<[_; 1]>::with_capacity(self.topics.len());
+        let mut topics = SmallVec::<_, 1>::with_capacity(self.topics.len());
         for topic in &self.topics {
             let partition_data = batches[topic.batches.clone()].into();
             topics.push(TopicProduceData { name: &topic.name, topic_id: topic.id, partition_data });

@@ -54,7 +54,7 @@ pub(super) fn begin(
     let verify_only = request_cx.to.version < FIRST_WITH_IMPLICIT_ADD;
     let adds_remote = !verify_only && !request_cx.is_subrequest;
 
-    let mut unverified = SmallVec::<[Unverified<'_>; 8]>::new();
+    let mut unverified = SmallVec::<Unverified<'_>, 8>::new();
     for data in request.topic_data {
         // A batch that is going to be rejected must not add its partition to the transaction.
         let Some(topic) = find_topic(image, request_cx.to.version, &data) else { continue };

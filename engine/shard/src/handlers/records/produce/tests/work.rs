@@ -28,7 +28,7 @@ fn ambiguous_batch() -> Vec<u8> {
     let mut bytes = plain[..HEADER_LEN].to_vec();
     bytes.extend([0x28, 0xb5, 0x2f, 0xfd, 0x40, 0]);
     bytes.extend((6_147_u16 - 256).to_le_bytes());
-    for block in content.chunks_exact(512) {
+    for block in content.as_chunks::<512>().0 {
         bytes.extend([0, 0x10, 0]);
         bytes.extend(block);
     }
