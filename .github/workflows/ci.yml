@@ -45,6 +45,7 @@ jobs:
       - uses: Swatinem/rust-cache@v2
         with:
           save-if: ${{ github.ref == 'refs/heads/main' }}
+      - uses: ./.github/actions/toolchains
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest@0.9.132
@@ -84,6 +85,7 @@ jobs:
           # The upgrade tests build the previous release from the history.
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: ./.github/actions/toolchains
       - uses: taiki-e/install-action@v2
         with:
           tool: cargo-nextest@0.9.132
