@@ -26,21 +26,16 @@ fn parse_line(line: &str) -> Result<(String, Counts)> {
     let profiles = summary["profiles"].as_array().ok_or_else(|| Error::Missing(format!("profiles for {name}")))?;
 
     let count = |tool: &str, metric: &str| {
-        let total = |profile: &Value| new_value(&profile["summaries"]["total"]["summary"][tool][metric]["metrics"]);
-        profiles.iter().find_map(total).ok_or_else(|| Error::Missing(format!("{tool} {metric} for {name}")))
+        let profile = profiles.iter().find(|profile| profile["tool"] == tool);
+        let total = profile.and_then(|profile| profile["data"]["total"]["metrics"][metric]["values"]["new"].as_u64());
+        total.ok_or_else(|| Error::Missing(format!("{tool} {metric} for {name}")))
     };
     let counts = Counts {
         instructions: count("Callgrind", "Ir")?,
-        allocations: count("Dhat", "TotalBlocks")?,
-        allocated_bytes: count("Dhat", "TotalBytes")?,
+        allocations: count("DHAT", "TotalBlocks")?,
+        allocated_bytes: count("DHAT", "TotalBytes")?,
     };
     Ok((name.to_owned(), counts))
-}
-
-/// Returns this run's value. `Both` also holds the previous run's, in second place.
-fn new_value(metrics: &Value) -> Option<u64> {
-    let new = metrics.get("Left").or_else(|| metrics.get("Both")?.get(0))?;
-    new["Int"].as_u64()
 }
 
 #[cfg(test)]
@@ -48,22 +43,22 @@ mod tests {
     use super::*;
 
     fn line(blocks: &str) -> String {
-        let callgrind = r#"{"Callgrind":{"Ir":{"metrics":{"Both":[{"Int":900},{"Int":800}]}}}}"#;
-        let dhat = format!(r#"{{"Dhat":{{"TotalBytes":{{"metrics":{{"Left":{{"Int":64}}}}}}{blocks}}}}}"#);
-        let profile = |summary: &str| format!(r#"{{"summaries":{{"total":{{"summary":{summary}}}}}}}"#);
-        format!(r#"{{"function_name":"append","profiles":[{},{}]}}"#, profile(callgrind), profile(&dhat))
+        let profile = |tool, metrics| format!(r#"{{"tool":"{tool}","data":{{"total":{{"metrics":{metrics}}}}}}}"#);
+        let callgrind = profile("Callgrind", r#"{"Ir":{"values":{"new":900,"old":800}}}"#.to_owned());
+        let dhat = profile("DHAT", format!(r#"{{"TotalBytes":{{"values":{{"new":64}}}}{blocks}}}"#));
+        format!(r#"{{"function_name":"append","profiles":[{callgrind},{dhat}]}}"#)
     }
 
     #[test]
     fn reads_current_counts() {
-        let output = format!("a word before\n{}\n", line(r#","TotalBlocks":{"metrics":{"Left":{"Int":2}}}"#));
+        let output = format!("a word before\n{}\n", line(r#","TotalBlocks":{"values":{"new":2}}"#));
         let counts = Counts { instructions: 900, allocations: 2, allocated_bytes: 64 };
         assert_eq!(read(&output).unwrap(), [("append".to_owned(), counts)]);
     }
 
     #[test]
     fn missing_count_is_an_error() {
-        assert_eq!(read(&line("")).unwrap_err().to_string(), "gungraun output has no Dhat TotalBlocks for append");
+        assert_eq!(read(&line("")).unwrap_err().to_string(), "gungraun output has no DHAT TotalBlocks for append");
         assert!(read("{\"function_name\":").is_err());
     }
 }

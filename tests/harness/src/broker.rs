@@ -406,10 +406,9 @@ pub fn binary() -> PathBuf {
         .map(PathBuf::from)
         .unwrap_or_else(|| {
             let executable = std::env::current_exe().expect("path of the current executable");
-            let dir = executable.parent().expect("parent directory");
-            // Test executables are in target/<profile>/deps, other binaries next to the broker.
-            let profile = if dir.ends_with("deps") { dir.parent().expect("parent directory") } else { dir };
-            profile.join("corelog")
+            // Test executables are below target/<profile>/build, other binaries next to the broker.
+            let mut candidates = executable.ancestors().map(|dir| dir.join("corelog"));
+            candidates.find(|path| path.is_file()).unwrap_or_else(|| executable.with_file_name("corelog"))
         });
     assert!(path.is_file(), "{} not found: run `cargo build --workspace` or set CORELOG_BIN", path.display());
     path

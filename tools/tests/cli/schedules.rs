@@ -42,7 +42,7 @@ fn options_schedule_replace_and_cancel_records() {
             "corelog_schedule_records_total{event=\"delivered\"} 1\n",
             "corelog_schedule_pending_records{topic=\"later\",partition=\"0\"} 1\n",
             "corelog_schedule_overdue_seconds{topic=\"later\",partition=\"0\"} 0",
-            "corelog_schedule_lateness_seconds_count{} 1\n",
+            "corelog_schedule_lateness_seconds_count 1\n",
         ];
         expected.iter().all(|line| metrics.contains(line))
     });

@@ -248,9 +248,10 @@ fn check_package(name: &str, license: &str, source: &str, deny_toml: &str) -> Op
     let entry = |key| array(key).lines().find(|line| line.contains(&format!("crate = \"{name}\"")));
     let allowed = [array("allow"), entry("exceptions").unwrap_or_default()].concat();
     let is_allowed = |id: &str| allowed.contains(&format!("\"{}\"", id.trim_matches(['(', ')', ' ', '+'])));
+    let expression = license.replace('/', " OR ").replace(" or ", " OR ").replace(" and ", " AND ");
     if entry("deny").is_some_and(|ban| !ban.contains("wrappers")) {
         Some(format!("{name}: banned"))
-    } else if !license.replace('/', " OR ").split(" AND ").all(|choice| choice.split(" OR ").any(is_allowed)) {
+    } else if !expression.split(" AND ").all(|choice| choice.split(" OR ").any(is_allowed)) {
         Some(format!("{name}: license {license:?} is not allowed"))
     } else {
         (source != "registry+https://github.com/rust-lang/crates.io-index").then(|| format!("{name}: from {source}"))
