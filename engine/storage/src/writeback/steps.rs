@@ -186,6 +186,8 @@ pub(crate) fn copy_steps(
     let path = |extension| paths::file(&log.dir(), last.segment, extension);
     if !files.snapshot.is_empty() {
         write_small_file(path("snapshot"), files.snapshot, ids, &mut steps);
+    } else if spans[0].has_snapshot {
+        write_producer_snapshot(&log.dir(), last.segment, &[], ids, &mut steps);
     }
 
     let allocate = if last.seals { None } else { preallocation(log, from..last.to.into(), free_bytes, block) };
@@ -394,7 +396,7 @@ fn write_base_snapshot(p: &PartitionLog, dir: &str, ids: &mut Ids, steps: &mut V
     write_producer_snapshot(dir, p.flushed.segment, &producer_snapshot::flushed_producers(p), ids, steps);
 }
 
-/// Adds the steps that write a producer snapshot, unless there are no producers.
+/// Adds the steps that write a producer snapshot. Without producers, there is no file.
 pub(crate) fn write_producer_snapshot(
     dir: &str,
     offset: Offset,
@@ -402,8 +404,12 @@ pub(crate) fn write_producer_snapshot(
     ids: &mut Ids,
     steps: &mut Vec<Step>,
 ) {
-    if !producers.is_empty() {
-        write_small_file(paths::file(dir, offset, "snapshot"), producer_snapshot::encode(producers), ids, steps);
+    let path = paths::file(dir, offset, "snapshot");
+    if producers.is_empty() {
+        // A failed write may have left an incomplete file, before the last producer expired.
+        steps.push(Step::RemoveFile { path });
+    } else {
+        write_small_file(path, producer_snapshot::encode(producers), ids, steps);
     }
 }
 

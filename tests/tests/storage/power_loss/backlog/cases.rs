@@ -219,6 +219,30 @@ fn large_last_batches_are_not_carried() {
     assert!(store.logs.iter().all(|log| log.segments().len() <= 2));
 }
 
+/// A full disk or a crash leaves a snapshot of zeros, and its producers expire before the write is repeated.
+#[test]
+fn incomplete_snapshot_without_producers_is_removed() {
+    for backlog_bytes_max in [0, u64::MAX] {
+        let mut store = Store::with_config(deferring(JOURNAL_FILE_BYTES, 1 << 20), 0, 100_000, false);
+        store.logs.set_backlog_limit(backlog_bytes_max);
+        let mut incomplete = None;
+        for offset in 0..FILLED {
+            store.append_batch(0, &batch(offset));
+
+            if let (None, Some(third)) = (&incomplete, store.logs.partition(store.id(0)).segments().get(2)) {
+                let path = format!("topics/t-0/{:020}.snapshot", third.base_offset.0);
+                store.disk.replace(&path, &[0; 56]);
+                incomplete = Some(path);
+            }
+            store.run_until_idle();
+        }
+
+        store.logs.set_backlog_limit(0);
+        store.drain(|_| {});
+        assert_eq!(store.disk.bytes(&incomplete.unwrap()), None, "with a backlog of {backlog_bytes_max} bytes");
+    }
+}
+
 #[test]
 fn small_segments_get_their_files_from_the_journal() {
     let mut store = Store::with_config(deferring(JOURNAL_FILE_BYTES, 1 << 20), 0, 100_000, false);
