@@ -146,7 +146,10 @@ fn nearly_full_disk_takes_more_than_half_of_its_rate() {
     let filling = broker.run(200, 20);
     let steady = broker.run(200, 20);
     assert!(steady.acknowledged_percent >= 55 && steady.copied_percent >= 25, "{steady:?}");
-    assert!(filling.longest_pause_us.max(steady.longest_pause_us) <= SECOND, "{filling:?}, {steady:?}");
+
+    // Producers wait until the copier frees a journal file. Each file that it must copy first takes half a second.
+    let longest_pause_us = filling.longest_pause_us.max(steady.longest_pause_us);
+    assert!(longest_pause_us <= 3 * FILE_BYTES * SECOND / DEVICE.bytes_per_second, "{filling:?}, {steady:?}");
 }
 
 /// After a peak, the copier must read the journal.
