@@ -54,6 +54,7 @@ const LISTS: &[(&[Mutant], &[&str])] = &[
     (scheduler::MUTANTS, &["--scenario", "limited-disk"]),
     (requests::MUTANTS, &[]),
     (producers::MUTANTS, &[]),
+    (producers::MOVE_MUTANTS, &["--scenario", "refused-moves"]),
     (groups::MUTANTS, &[]),
     (groups::TRANSACTIONS_MUTANTS, &["--scenario", "transactions", "--nodes", "one"]),
     (consumer_groups::MUTANTS, &["--cluster", "--scenario", "consumer-groups"]),

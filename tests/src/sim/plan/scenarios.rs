@@ -87,6 +87,8 @@ pub enum Scenario {
     Schedules,
     /// Leaders move between shards and brokers without a failure, under producers without idempotence
     PlannedMoves,
+    /// Partitions keep moving between the shards of one node, which refuse some of the new idempotent producers
+    RefusedMoves,
     /// One node has a slow or hung disk, or one link is broken, and the clients must recover while that lasts
     SickNode,
     /// All disks are slow or overloaded for ten minutes, and no node may be demoted
@@ -135,6 +137,7 @@ impl Scenario {
             | Self::Overload
             | Self::StalledShard
             | Self::LogDirs
+            | Self::RefusedMoves
             | Self::Copies => &[Nodes::One],
             _ => &[Nodes::Several],
         }
@@ -169,6 +172,7 @@ impl Scenario {
             | Self::Copies
             | Self::Schedules
             | Self::PlannedMoves
+            | Self::RefusedMoves
             | Self::SickNode
             | Self::AllSlow
             | Self::Balancer
@@ -286,6 +290,7 @@ impl Plan {
                 Scenario::Overload => Self::overload(seed),
                 Scenario::StalledShard => Self::stalled_shard(seed),
                 Scenario::PlannedMoves => Self::planned_moves(seed),
+                Scenario::RefusedMoves => Self::refused_moves(seed),
                 Scenario::SickNode => Self::sick_node(seed),
                 Scenario::AllSlow => Self::all_slow(seed),
                 Scenario::Balancer => Self::balancer(seed),

@@ -11,13 +11,6 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "if !MUTANT { cx.refusals.check(cx.now.monotonic, partition, producer)?; } return Err(error);",
     },
     Mutant {
-        name: "move-forgets-refusals",
-        breaks: "a shard accepts the successor of a batch that the partition's previous shard has refused",
-        file: "engine/storage/src/store.rs",
-        original: "log.is_taken_over = true;",
-        mutated: "log.is_taken_over = !MUTANT;",
-    },
-    Mutant {
         name: "active-producer-evicted",
         breaks: "a full shard evicts producers that may still retry",
         file: "engine/storage/src/producer_limit.rs",
@@ -25,3 +18,11 @@ pub(super) const MUTANTS: &[Mutant] = &[
         mutated: "producer.idle_since(now.monotonic, if MUTANT { Micros(0) } else { window })",
     },
 ];
+
+pub(super) const MOVE_MUTANTS: &[Mutant] = &[Mutant {
+    name: "move-forgets-refusals",
+    breaks: "a shard accepts the successor of a batch that the partition's previous shard has refused",
+    file: "engine/storage/src/store.rs",
+    original: "log.is_taken_over = true;",
+    mutated: "log.is_taken_over = !MUTANT;",
+}];
