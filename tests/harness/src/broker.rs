@@ -401,17 +401,23 @@ impl Drop for Process {
 
 /// Returns the binary under test: `CORELOG_BIN`, or the `corelog` that Cargo built with the test.
 pub fn binary() -> PathBuf {
-    let path = std::env::var_os("CORELOG_BIN")
-        .or_else(|| std::env::var_os("CARGO_BIN_EXE_corelog"))
-        .map(PathBuf::from)
-        .unwrap_or_else(|| {
-            let executable = std::env::current_exe().expect("path of the current executable");
-            // Test executables are below target/<profile>/build, other binaries next to the broker.
-            let mut candidates = executable.ancestors().map(|dir| dir.join("corelog"));
-            candidates.find(|path| path.is_file()).unwrap_or_else(|| executable.with_file_name("corelog"))
-        });
+    let named = std::env::var_os("CORELOG_BIN").or_else(|| std::env::var_os("CARGO_BIN_EXE_corelog"));
+    let path = match named {
+        Some(path) => PathBuf::from(path),
+        None => profile_directory(&std::env::current_exe().expect("path of the current executable")).join("corelog"),
+    };
     assert!(path.is_file(), "{} not found: run `cargo build --workspace` or set CORELOG_BIN", path.display());
     path
+}
+
+/// Returns `target/PROFILE`. Cargo puts binaries there, and test executables in its `build/PACKAGE/HASH/out`.
+fn profile_directory(executable: &Path) -> &Path {
+    let directory = executable.parent().expect("an executable is in a directory");
+    if directory.ends_with("out") {
+        directory.ancestors().nth(4).expect("the test executable is in a target directory")
+    } else {
+        directory
+    }
 }
 
 /// Returns the broker of the previous release, which `tests/previous-release` builds if necessary.
