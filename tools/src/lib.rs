@@ -2,6 +2,7 @@
 //!
 //! Results go to stdout; logs, warnings and errors go to stderr.
 
+mod allocator;
 mod command;
 mod connect;
 mod data_dir;
@@ -146,6 +147,7 @@ impl Command {
 ///
 /// Sets up logging and signal handling for the whole process, so it must be called once, before any thread is spawned.
 pub fn main() -> ExitCode {
+    allocator::configure();
     corelog_engine::panics::install_hook(log::write_panic);
     let Err(failure) = run() else { return ExitCode::SUCCESS };
     if !failure.message.is_empty() {

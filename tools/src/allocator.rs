@@ -1,0 +1,67 @@
+//! Settings of the global allocator.
+
+use std::ffi::c_long;
+
+/// The smallest run of free memory that is returned to the kernel, in KiB. mimalloc manages no smaller one.
+const PURGE_KIB_MIN: c_long = 64;
+
+/// Makes the allocator return free memory that shares a huge page with memory in use.
+///
+/// By default, mimalloc 3.7 returns only whole huge pages, even if the process has disabled them. The buffers of many partitions
+/// leave few of those free, so a broker would exceed the memory that [`corelog_engine::config::budget_max`] allows for.
+/// See `findings/mimalloc-purge-without-huge-pages.sh`.
+pub(crate) fn configure() {
+    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_min_size, PURGE_KIB_MIN);
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs::File;
+    use std::os::unix::fs::FileExt;
+
+    use mimalloc::MiMalloc;
+    use nix::unistd::{SysconfVar, sysconf};
+
+    use super::*;
+
+    /// Returns whether the page at `address` is in memory. See `proc_pid_pagemap(5)`.
+    fn is_resident(address: usize) -> bool {
+        let page_bytes = sysconf(SysconfVar::PAGE_SIZE).unwrap().unwrap() as u64;
+        let mut entry = [0; 8];
+        File::open("/proc/self/pagemap").unwrap().read_exact_at(&mut entry, address as u64 / page_bytes * 8).unwrap();
+        u64::from_ne_bytes(entry) >> 63 == 1
+    }
+
+    #[test]
+    fn memory_between_live_blocks_is_returned() {
+        const BLOCK_BYTES: usize = 200 << 10;
+
+        // khugepaged would fill the gaps again.
+        let _ = nix::sys::prctl::set_thp_disable(true);
+        configure();
+
+        let mut blocks = Vec::new();
+        for _ in 0..64 {
+            let mut block = Vec::new_in(MiMalloc);
+            block.resize(BLOCK_BYTES, 1_u8);
+            blocks.push(block);
+        }
+
+        // Every fourth block stays, so that no huge page becomes free.
+        let mut live = Vec::new();
+        let mut freed = Vec::new();
+        for (index, block) in blocks.into_iter().enumerate() {
+            let middle = block.as_ptr().addr() + BLOCK_BYTES / 2;
+            assert!(is_resident(middle));
+            if index.is_multiple_of(4) {
+                live.push(block);
+            } else {
+                freed.push(middle);
+            }
+        }
+        mimalloc::collect(true);
+
+        let resident = freed.iter().filter(|middle| is_resident(**middle)).count();
+        assert_eq!(resident, 0, "of {} freed blocks", freed.len());
+    }
+}
