@@ -63,7 +63,7 @@ final class NodeConfig {
 
         // An earlier test may have left the property behind, and deleted its file.
         String jaasFile = System.getProperty("java.security.auth.login.config", "");
-        if (new File(jaasFile).exists()) properties.put("corelog.sasl.jaas.file", jaasFile);
+        if (new File(jaasFile).isFile()) properties.put("corelog.sasl.jaas.file", jaasFile);
         addStorage();
     }
 
