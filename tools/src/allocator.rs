@@ -2,16 +2,22 @@
 
 use std::ffi::c_long;
 
+use mimalloc::sys::{mi_option_arena_purge_min_size, mi_option_arena_purge_mult};
+
 /// The smallest run of free memory that is returned to the kernel, in KiB. mimalloc manages no smaller one.
 const PURGE_KIB_MIN: c_long = 64;
 
-/// Makes the allocator return free memory that shares a huge page with memory in use.
+/// The time after which free memory is returned, as a multiple of mimalloc's `purge_delay` of one second.
+const PURGE_DELAY_FACTOR: c_long = 1;
+
+/// Makes the allocator return free memory soon, and also if it shares a huge page with memory in use.
 ///
-/// By default, mimalloc 3.7 returns only whole huge pages, even if the process has disabled them. The buffers of many partitions
-/// leave few of those free, so a broker would exceed the memory that [`corelog_engine::config::budget_max`] allows for.
+/// By default, mimalloc 3.7 waits for four seconds and returns only whole huge pages, even if the process has disabled them. The
+/// buffers of many partitions leave few of those free, so a broker would keep much more than its memory budget.
 /// See `findings/mimalloc-purge-without-huge-pages.sh`.
 pub(crate) fn configure() {
-    mimalloc::option_set(mimalloc::sys::mi_option_arena_purge_min_size, PURGE_KIB_MIN);
+    mimalloc::option_set(mi_option_arena_purge_min_size, PURGE_KIB_MIN);
+    mimalloc::option_set(mi_option_arena_purge_mult, PURGE_DELAY_FACTOR);
 }
 
 #[cfg(test)]
