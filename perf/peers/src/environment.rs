@@ -11,6 +11,9 @@ use corelog_perf::{Error, Result};
 /// Ports allocated per broker.
 const PORTS: usize = 4;
 
+/// The free disk space below which a broker is stopped. The fastest needs a few seconds to write this.
+const FREE_BYTES_MIN: u64 = 4_000_000_000;
+
 /// Paths used by the benchmark.
 #[derive(Clone, Debug)]
 pub struct Environment {
@@ -32,24 +35,24 @@ impl Environment {
         Ok(dir)
     }
 
-    /// Fails if the data directory has less than `bytes` of free space.
-    pub fn check_disk_space(&self, bytes: u64) -> Result<()> {
-        fs::create_dir_all(&self.data).map_err(Error::at_path(&self.data))?;
-        let disk = statvfs(&self.data).map_err(|error| Error::context(self.data.display(), error))?;
-        let free = disk.blocks_available() * disk.fragment_size();
-        if free >= bytes {
-            return Ok(());
-        }
-
-        let gigabytes = |bytes: u64| bytes as f64 / 1e9;
-        Err(Error::Options(format!(
-            "not enough disk space: {} has {:.1} GB free but a broker may write {:.1} GB; change \
-             --data or reduce --seconds",
-            self.data.display(),
-            gigabytes(free),
-            gigabytes(bytes),
-        )))
+    /// Fails if the disk of the data directory is nearly full.
+    pub fn check_disk_space(&self) -> Result<()> {
+        require_free_bytes(&self.data, FREE_BYTES_MIN)
     }
+}
+
+fn require_free_bytes(dir: &Path, bytes: u64) -> Result<()> {
+    let disk = statvfs(dir).map_err(|error| Error::context(dir.display(), error))?;
+    let free = disk.blocks_available() * disk.fragment_size();
+    if free >= bytes {
+        return Ok(());
+    }
+
+    Err(Error::Options(format!(
+        "not enough disk space: {} has {:.1} GB left; change --data, or reduce --warm-up or --seconds",
+        dir.display(),
+        free as f64 / 1e9,
+    )))
 }
 
 /// Resources allocated to one broker run.
@@ -107,7 +110,12 @@ mod tests {
         let second = Instance::begin(&environment, "broker", "0").unwrap();
         assert_eq!(fs::read_dir(&second.dir).unwrap().count(), 0);
         assert!(second.ports.iter().all(|port| TcpListener::bind(("127.0.0.1", *port)).is_ok()));
-        assert!(environment.check_disk_space(1).is_ok());
-        assert!(environment.check_disk_space(u64::MAX).unwrap_err().to_string().starts_with("not enough disk"));
+    }
+
+    #[test]
+    fn lack_of_disk_space_is_an_error() {
+        let dir = tempfile::tempdir().unwrap();
+        assert!(require_free_bytes(dir.path(), 1).is_ok());
+        assert!(require_free_bytes(dir.path(), u64::MAX).unwrap_err().to_string().starts_with("not enough disk"));
     }
 }

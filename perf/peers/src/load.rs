@@ -20,6 +20,7 @@ use corelog_perf::workload::options::{RecordedOptions, RunOptions};
 use corelog_perf::workload::{Bench, consume, outcome, produce, queue};
 use corelog_perf::{Error, Result};
 
+use crate::environment::Environment;
 use crate::native::recorder::Recorder;
 use crate::native::{self, Client, PhaseConfig, RecordCounts};
 use crate::phase::{Phase, QUEUES, RECORD_BYTES};
@@ -55,6 +56,8 @@ pub struct Load<'a> {
     pub filled: &'a Mutex<RecordCounts>,
     /// Whether consumed records can be read again.
     pub supports_replay: bool,
+    /// Directories of the benchmark.
+    pub environment: &'a Environment,
     /// Run settings.
     pub plan: &'a Plan,
     /// Set to interrupt the run.
@@ -154,32 +157,37 @@ impl Load<'_> {
         ["bench".to_owned()].into_iter().chain(options).collect()
     }
 
-    /// Runs a phase while monitoring the broker. A broker exit takes precedence over client errors.
+    /// Runs a phase until the broker exits or its disk is nearly full. Either takes precedence over client errors.
     fn supervise(
         &self,
         run: impl FnOnce(&AtomicBool, &mut dyn FnMut(&Progress)) -> Result<Outcome>,
     ) -> Result<Outcome> {
         let abort = AtomicBool::new(false);
-        let exit = RefCell::new(None::<Error>);
-        let check_broker = || {
-            let mut exit = exit.borrow_mut();
-            if exit.is_none() {
-                *exit = self.server.borrow_mut().check().err();
+        let failure = RefCell::new(None::<Error>);
+        let check = || {
+            let mut failure = failure.borrow_mut();
+            if failure.is_none() {
+                *failure = self.check_broker().err();
             }
-            abort.fetch_or(exit.is_some() || self.stop.load(Ordering::Relaxed), Ordering::Relaxed);
+            abort.fetch_or(failure.is_some() || self.stop.load(Ordering::Relaxed), Ordering::Relaxed);
         };
 
         let result = run(&abort, &mut |progress| {
             progress::status(&terminal::progress(progress));
-            check_broker();
+            check();
         });
-        check_broker();
+        check();
 
-        match (result, exit.take()) {
-            (Err(_), Some(exit)) => Err(exit),
-            (Ok(outcome), Some(exit)) => Ok(Outcome { interrupted: Some(exit.to_string()), ..outcome }),
+        match (result, failure.take()) {
+            (Err(_), Some(failure)) => Err(failure),
+            (Ok(outcome), Some(failure)) => Ok(Outcome { interrupted: Some(failure.to_string()), ..outcome }),
             (result, None) => result,
         }
+    }
+
+    fn check_broker(&self) -> Result<()> {
+        self.server.borrow_mut().check()?;
+        self.environment.check_disk_space()
     }
 }
 

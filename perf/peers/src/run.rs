@@ -18,11 +18,6 @@ use crate::phase::Phase;
 use crate::rounds::merge;
 use crate::{install, progress};
 
-/// Assumed maximum write rate, for the disk space check.
-const BYTES_PER_SECOND_MAX: u64 = 1_000_000_000;
-/// Allowance for preallocated files.
-const BYTES_AHEAD: u64 = 2_000_000_000;
-
 /// A row of the table.
 #[derive(Debug)]
 pub struct Row {
@@ -96,8 +91,7 @@ pub fn run(
     wants_all: bool,
     stop: &AtomicBool,
 ) -> Result<Results> {
-    let seconds = (plan.warm_up + plan.duration).as_secs() + 1;
-    environment.check_disk_space(BYTES_AHEAD + BYTES_PER_SECOND_MAX * seconds)?;
+    environment.check_disk_space()?;
 
     let mut results = Results::default();
     for peer in peers {
@@ -184,6 +178,7 @@ fn run_instance(
                 ports: &instance.ports,
                 filled: &filled,
                 supports_replay: peer.supports_replay(),
+                environment,
                 plan,
                 stop,
             };
