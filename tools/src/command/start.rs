@@ -29,13 +29,10 @@ use nix::unistd::Pid;
 use self::services::ServiceOptions;
 use super::check;
 use crate::exit::{CORRUPT, Failure, HELP};
-use crate::{log, size};
+use crate::{allocator, log, size};
 
 /// Upper bound on the size of `--peer-secret-file`.
 const SECRET_FILE_BYTES_MAX: u64 = 4096;
-/// The memory budget that transparent huge pages need, in total and for each shard.
-const HUGE_PAGES_BUDGET_MIN: u64 = 1 << 30;
-const HUGE_PAGES_SHARD_BUDGET_MIN: u64 = 256 << 20;
 
 #[derive(Debug, Args)]
 #[command(after_help = format!(
@@ -370,14 +367,6 @@ fn fit_memory_budget(config: &mut BrokerConfig, cores: Option<u32>, limit: u64) 
     tracing::warn!("a memory budget of {requested} does not fit into the system limit of {limit}; using {used}{risk}");
 }
 
-/// Returns whether a budget of `budget` bytes can absorb what transparent huge pages waste.
-///
-/// They save up to a tenth of the CPU time. But khugepaged fills in the memory that the allocator has released from a partly used
-/// huge page, which had added 40 MiB per shard after 90 minutes of the soak test.
-fn has_room_for_huge_pages(budget: u64, shards: u32) -> bool {
-    budget >= HUGE_PAGES_BUDGET_MIN.max(u64::from(shards) * HUGE_PAGES_SHARD_BUDGET_MIN)
-}
-
 fn warn_about_ineffective_settings(config: &BrokerConfig) {
     let bounds = config.topic_defaults.bounds;
     let configured = bounds.socket_request_bytes_max;
@@ -416,10 +405,7 @@ impl Start {
         if let Some(limit) = config::machine_memory() {
             fit_memory_budget(&mut config, self.cores, limit);
         }
-        if !has_room_for_huge_pages(config.memory.total, check::shards(&config, self.cores)) {
-            // This fails only on kernels without them.
-            let _ = nix::sys::prctl::set_thp_disable(true);
-        }
+        allocator::limit_huge_pages(config.memory.total, check::shards(&config, self.cores));
         check::require(&config, self.cores, self.io_backend)?;
 
         warn_about_development_build();
