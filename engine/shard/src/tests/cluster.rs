@@ -43,6 +43,8 @@ pub(crate) struct Host {
     /// Overrides of the broker configuration.
     pub(crate) settings: Vec<(&'static str, &'static str)>,
     pub(crate) has_peers: bool,
+    /// The founder and its co-founders, if this host is one of them.
+    pub(crate) initial_voters: Vec<BrokerId>,
     pub(crate) force_new_quorum: bool,
     pub(crate) accept_loss: bool,
 }
@@ -54,6 +56,7 @@ impl Default for Host {
             directory_id: None,
             settings: Vec::new(),
             has_peers: true,
+            initial_voters: Vec::new(),
             force_new_quorum: false,
             accept_loss: false,
         }
@@ -129,7 +132,7 @@ impl TestCluster {
             shards: 1,
             accept_loss: core::mem::take(&mut state.accept_loss),
             is_joining,
-            initial_voters: Vec::new(),
+            initial_voters: state.initial_voters.clone(),
             force_new_quorum: core::mem::take(&mut state.force_new_quorum),
         };
         let node = BrokerId(config.node_id);

@@ -81,6 +81,21 @@ fn voters_grow_to_odd_numbers_up_to_five() {
 }
 
 #[test]
+fn initial_voter_counts_before_it_has_registered() {
+    let mut cluster = TestCluster::default();
+    for host in 1..=3 {
+        cluster.host(host).initial_voters = [1, 2, 3].map(BrokerId).into();
+    }
+    cluster.start(1).unwrap();
+    cluster.join(2);
+
+    for (host, voters) in [(4, 3), (5, 5), (3, 5)] {
+        cluster.join(host);
+        assert_eq!(cluster.members(host, Voter).len(), voters, "when node {host} is ready");
+    }
+}
+
+#[test]
 fn roles_and_static_voters_decide_who_votes() {
     let mut cluster = TestCluster::default();
     for (host, roles) in [(1, "controller"), (2, "broker,controller"), (3, "broker")] {

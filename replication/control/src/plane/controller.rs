@@ -382,15 +382,19 @@ impl Controller {
     fn promotions(&self, cx: &Context<'_>) -> Vec<BrokerId> {
         let membership = cx.log.quorum.membership();
         let configured = cx.config.cluster.as_ref().map_or(&[][..], |cluster| &cluster.static_voters);
-        let controllers = || cx.log.image().nodes().values().filter(|node| node.is_controller);
+        let nodes = cx.log.image().nodes();
         let is_candidate = |node: &&NodeImage| {
             membership.role(node.id) == Some(Role::Learner)
+                && node.is_controller
                 && !node.is_voter_excluded
                 && (configured.is_empty() || configured.contains(&node.id))
                 && self.sessions.live(cx, node.id).is_some_and(|it| !it.is_stopping)
         };
-        let candidates: Vec<_> = controllers().filter(is_candidate).map(|node| node.id).collect();
-        let voters = controllers().filter(|node| membership.role(node.id) == Some(Role::Voter)).count();
+        let candidates: Vec<_> = nodes.values().filter(is_candidate).map(|node| node.id).collect();
+
+        // An initial voter counts before it has registered. A voter without the controller role is about to be demoted.
+        let stays_voter = |id: &BrokerId| nodes.get(id).is_none_or(|node| node.is_controller);
+        let voters = membership.with_role(Role::Voter).filter(stays_voter).count();
 
         // An even number of voters tolerates no more failures than the odd number below it.
         let available = (voters + candidates.len()).min(VOTERS_MAX);
