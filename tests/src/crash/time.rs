@@ -21,6 +21,9 @@ const SKEW_MAX_HOURS: usize = 11;
 const JUMPS: usize = 4;
 /// Batches to produce on the connections opened during the pause.
 const ACKS_AFTER_PAUSE: usize = 20;
+/// Time for which the broker runs after a pause. It postpones its check for stalled clients only once in a row, so that a
+/// shard that is always late still closes them. A second pause before that check would count against the clients.
+const RUN_AFTER_PAUSE: Duration = Duration::from_secs(2);
 
 /// Pauses the broker with requests in flight and connections pending, then checks that it serves both.
 ///
@@ -39,6 +42,7 @@ pub fn pause(world: &mut World, duration: Duration) {
     world.check();
     world.load(&mut waiting, ACKS_AFTER_PAUSE).expect("produce after the pause");
     world.await_responses(&mut waiting);
+    thread::sleep(RUN_AFTER_PAUSE);
 }
 
 /// Controls the broker's wall clock offset through a file.
