@@ -48,6 +48,9 @@ const SHORT_PAUSE: Micros = Micros::from_secs(3);
 const LONG_PAUSE: Micros = Micros::from_secs(120);
 /// The longest pause once a sample puts the result of the probe in doubt.
 const DOUBTED_PAUSE: Micros = Micros::from_secs(15);
+/// Stalls below a limit suggest that it was noise, until it has been confirmed more often than this.
+/// Many virtual disks stall at any load.
+const DOUBTED_CONFIRMATIONS_MAX: u64 = 1;
 /// A probe needs this many starved samples in a row, and more if the capacity is a measured limit. Shorter bursts of work can wait.
 const STARVED_SAMPLES_MIN: u64 = 5;
 const MEASURED_STARVED_SAMPLES_MIN: u64 = 16;
@@ -116,10 +119,12 @@ pub(super) struct Estimator {
     /// The throughput at which the device was last saturated, and the time.
     saturation: Load,
     saturated_at: Instant,
+    /// The number of consecutive saturations that have repeated the one before.
+    confirmations: u64,
     /// Until then the capacity is a measured limit, rather than a lower bound.
     measured_until: Instant,
-    /// Until then, a probe offers no more written bytes.
-    writes_settled_until: Instant,
+    /// Until then, a probe offers no more of the bytes that saturated the device.
+    settled_until: Instant,
     /// The throughput of the previous sample.
     previous: Load,
     /// The number of consecutive samples with stalls at a constant rate of write operations.
@@ -144,8 +149,9 @@ impl Estimator {
             stalled_foreground: Load::default(),
             saturation: Load::default(),
             saturated_at: Instant::ZERO,
+            confirmations: 0,
             measured_until: Instant::ZERO,
-            writes_settled_until: Instant::ZERO,
+            settled_until: Instant::ZERO,
             previous: Load::default(),
             constant_samples: 0,
             average_operations: 0,
@@ -174,8 +180,13 @@ impl Estimator {
             // A probe for reads that have their own limit never ends. Bursts of writes must not use it.
             let probe = self.capacity.percent(PROBE_PERCENT);
             let writes = if self.writing_samples >= STARVED_SAMPLES_MIN { probe } else { budget };
-            let written_bytes = if now < self.writes_settled_until { budget } else { writes }.written_bytes();
-            budget = Load([written_bytes, writes.write_operations(), probe.bytes(), probe.operations()]);
+
+            // If the device was saturated with few writes, its limit is on reads and writes together.
+            let is_settled = now < self.settled_until;
+            let is_shared = self.saturation.written_bytes() < self.capacity.percent(SUSPECT_PERCENT).written_bytes();
+            let written_bytes = if is_settled { budget } else { writes }.written_bytes();
+            let bytes = if is_settled && is_shared { budget } else { probe }.bytes();
+            budget = Load([written_bytes, writes.write_operations(), bytes, probe.operations()]);
         }
 
         let bytes = foreground.percent(WRITE_BACK_PERCENT).written_bytes();
@@ -237,7 +248,8 @@ impl Estimator {
                 return self.handle_saturation(now, sample.throughput);
             }
             Phase::Paused { length, had_reads } => {
-                let is_doubted = has_grown || sample.is_stalled || (has_reads(sample.throughput) && !had_reads);
+                let may_be_noise = sample.is_stalled && self.confirmations <= DOUBTED_CONFIRMATIONS_MAX;
+                let is_doubted = has_grown || may_be_noise || (has_reads(sample.throughput) && !had_reads);
                 let pause = if is_doubted { length.min(DOUBTED_PAUSE) } else { length };
 
                 // No burst lasts for two samples, so these stalls had another cause, such as a lack of CPU time.
@@ -247,9 +259,9 @@ impl Estimator {
                     return;
                 }
 
-                // More reads or operations are no reason to stall commits at the same written bytes again.
-                let is_settled = !is_disproved && !sample.is_stalled;
-                self.writes_settled_until = if is_settled { self.saturated_at + length } else { now };
+                // More reads or operations are no reason to stall commits at the same bytes again.
+                let is_settled = !is_disproved && !may_be_noise;
+                self.settled_until = if is_settled { self.saturated_at + length } else { now };
             }
             Phase::Steady | Phase::Probing => {}
         }
@@ -313,6 +325,7 @@ impl Estimator {
         let is_confirmed = has_same_writes
             || has_same_total
             || (self.is_measured(now) && is_same(throughput.bytes(), self.capacity.bytes()));
+        self.confirmations = if is_confirmed { self.confirmations + 1 } else { 0 };
 
         // The lower of two such rates includes less of a burst.
         let throughput =

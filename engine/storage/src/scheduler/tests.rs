@@ -156,6 +156,52 @@ fn writes_are_not_probed_beside_readers_or_soon_after_their_limit_was_found() {
     }
 }
 
+/// Runs background work that wants more beside commits, on a device with this `limit` of bytes. `work` returns its load at a
+/// spare rate in a second. Returns the seconds in which more than the limit was offered.
+fn seconds_over_limit(limit: u64, commits: Load, is_noisy: bool, work: impl Fn(Load, u64) -> Load) -> Vec<u64> {
+    let mut estimator = Estimator::new(DiskLimits::default());
+    let mut seconds = Vec::new();
+    for second in 0..300 {
+        let now = Instant(second * 1_000_000);
+        let mut offered = commits;
+        offered += work(estimator.spare(now, commits), second);
+        let is_over = offered.bytes() > limit;
+        if is_over {
+            seconds.push(second);
+        }
+
+        let throughput = offered.zip(Load([limit, u64::MAX, limit, u64::MAX]), u64::min);
+        let is_stalled = is_over || is_noisy;
+        let sample = Sample {
+            throughput,
+            foreground: commits,
+            commit_bytes_max: 0,
+            is_stalled,
+            is_pending: true,
+            wants_more: true,
+        };
+        estimator.handle_sample(now, sample);
+    }
+    seconds
+}
+
+#[test]
+fn a_disk_that_always_stalls_is_probed_every_two_minutes() {
+    let write = |spare: Load, _| Load::writes(spare.written_bytes(), 0);
+    let seconds = seconds_over_limit(125_000_000, Load::writes(90_000_000, 400), true, write);
+    let later = seconds.iter().filter(|second| **second >= 60).count();
+    assert!((1..=4).contains(&later), "{seconds:?}");
+}
+
+#[test]
+fn more_operations_are_no_reason_to_probe_a_shared_limit() {
+    // The reads become smaller and smaller.
+    let read = |spare: Load, second: u64| Load([0, 0, spare.bytes(), 10 * second]);
+    let seconds = seconds_over_limit(40_000_000, Load::writes(2_000_000, 10), false, read);
+    let later = seconds.iter().filter(|second| **second >= 60).count();
+    assert!((1..=4).contains(&later), "{seconds:?}");
+}
+
 #[test]
 fn write_back_from_memory_does_not_use_the_rate_of_a_burst() {
     let foreground = Load::writes(50_000_000, 1_500);
