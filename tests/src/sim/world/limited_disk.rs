@@ -6,8 +6,9 @@ use super::super::process::Process;
 use super::super::trace;
 use super::World;
 
-/// The scheduler finds a limit by exceeding it in two probes. The next comes minutes later, so a short run would overweight them.
-const WARM_UP: Duration = Duration::from_secs(18);
+/// The scheduler finds a limit by exceeding it in two probes. The first ends within 14 s, and the second waits for up to 10 s of
+/// pending work. The next comes minutes later, so a short run would overweight them.
+const WARM_UP: Duration = Duration::from_secs(24);
 const PRODUCE_P99_MAX: Duration = Duration::from_millis(10);
 /// More than the scrubber can read with its guaranteed share.
 const SCRUBBED_BYTES_MIN: u64 = 100 << 20;
