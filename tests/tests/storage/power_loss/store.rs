@@ -263,6 +263,7 @@ impl Store {
         self.logs.advance_watermarks(self.now, &mut self.actions);
         self.apply_committed();
         self.logs.poll(self.now, &mut self.actions);
+        let has_events = self.logs.has_events();
         let events = self.logs.take_events();
         for action in self.actions.drain(..) {
             match action {
@@ -282,7 +283,9 @@ impl Store {
         self.corrupt.extend(events.corrupt.iter().map(|it| it.id));
         self.reads.extend(events.reads.into_iter().map(|(id, result)| (id, result.ok())));
         self.truncated.extend(events.truncated);
-        let is_due = self.logs.next_deadline().is_some_and(|at| at <= self.now.monotonic);
+
+        // Like a shard, poll again after events. Shutdown may have been waiting for the read that has just ended.
+        let is_due = has_events || self.logs.next_deadline().is_some_and(|at| at <= self.now.monotonic);
         match self.disk.advance() {
             // Some work takes several polls without I/O between them.
             Advance::Idle if is_due && self.idle_polls < IDLE_POLLS_MAX => {
