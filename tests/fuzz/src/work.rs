@@ -21,6 +21,11 @@ const CPU_US_MAX: u64 = 4 * 50_000;
 const ALLOCATIONS_MAX: u64 = 200_000;
 const ALLOCATED_BYTES_MAX: u64 = 16 << 20;
 
+/// The memory of the broker that is produced to. It accepts batches that decompress to an eighth of this.
+const MEMORY_BYTES: u64 = 64 << 20;
+/// The iterations in which compaction recompresses the largest batch, 64 KiB at a time and without an action.
+const RECOMPRESSION_POLLS: usize = MEMORY_BYTES as usize / 8 / (64 << 10);
+
 /// The topic configs that make the broker read records.
 const CONFIGS: [(&str, &str); 7] = [
     ("compression.type", "producer"),
@@ -72,7 +77,7 @@ pub fn produce(input: &[u8]) {
     static DISK: LazyLock<FaultDisk> = LazyLock::new(|| disk::with_files(&Files::from_fixture("v5-stopped").files));
     let Some((&[feature, codec, records, headers, value, copies], patch)) = input.split_first_chunk() else { return };
     let mut config = node::config();
-    config.memory = MemoryBudget::from_total(64 << 20);
+    config.memory = MemoryBudget::from_total(MEMORY_BYTES);
     let mut node = node::start_with(DISK.clone(), &config, 1, false).expect("the fixture is valid");
     let connection = node.connect();
 
@@ -108,6 +113,7 @@ pub fn produce(input: &[u8]) {
     let partitions: Vec<_> = (0..=i32::from(copies % 4)).map(partition).collect();
     let topics = [TopicProduceData { name: "fuzzed", partition_data: (&partitions).into(), ..Default::default() }];
     node.call_wrapper = check_iteration;
+    node.idle_polls_max += RECOMPRESSION_POLLS;
     node.send(connection, 12, &ProduceRequest { acks: 1, topic_data: (&topics).into(), ..Default::default() });
     node::run_until_idle(&mut node);
     node::read_all(&mut node);
@@ -122,7 +128,8 @@ pub(crate) fn seeds() -> Vec<(&'static str, String, Vec<u8>)> {
     let mut seeds = Vec::new();
     for feature in 0..CONFIGS.len() as u8 {
         seeds.push(("produce", format!("light-{feature}"), vec![feature, feature, 2, 2, 4, 1]));
-        seeds.push(("produce", format!("heavy-{feature}"), vec![feature, Compression::Zstd.id(), 2, 2, 21, 0]));
+        seeds.push(("produce", format!("heavy-{feature}"), vec![feature, Compression::Zstd.id(), 1, 2, 21, 0]));
+        seeds.push(("produce", format!("too-large-{feature}"), vec![feature, Compression::Zstd.id(), 2, 2, 21, 0]));
     }
     for (number, text) in [r"(?is).", r"(?i)[\Wa-z]\pL", r"(a?){9}|\Q[\E[[:alpha:]]"].iter().enumerate() {
         seeds.push(("pattern", number.to_string(), [&[3], text.as_bytes()].concat()));

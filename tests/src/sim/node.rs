@@ -29,9 +29,6 @@ use super::backlogs::Backlogs;
 use super::disk::{Advance, FaultDisk};
 use super::random::Random;
 
-/// Consecutive iterations without work after which a shard counts as busy-looping.
-const IDLE_POLLS_MAX: usize = 20;
-
 /// One broker, driven step by step by a test.
 pub struct Node {
     /// The shards, and then the control plane.
@@ -59,6 +56,8 @@ pub struct Node {
     pub store_requests: Vec<(StoreRequestId, StoreRequest)>,
     /// Wraps every call into a shard, so that a test can measure it.
     pub call_wrapper: fn(&mut dyn FnMut()),
+    /// Consecutive iterations without an action after which a shard counts as busy-looping.
+    pub idle_polls_max: usize,
     stopped: BTreeSet<ShardId>,
     replies: BTreeMap<ConnectionId, VecDeque<Vec<u8>>>,
     /// Reusable buffer for shard actions.
@@ -124,6 +123,7 @@ impl Node {
             closed: Vec::new(),
             store_requests: Vec::new(),
             call_wrapper: |call| call(),
+            idle_polls_max: 20,
             stopped: BTreeSet::new(),
             replies: BTreeMap::new(),
             actions: Vec::new(),
@@ -205,7 +205,7 @@ impl Node {
                 shard.poll(now, &mut actions);
             });
             empty = if actions.is_empty() { empty + 1 } else { 0 };
-            assert!(empty < IDLE_POLLS_MAX, "shard is busy-looping");
+            assert!(empty < self.idle_polls_max, "shard is busy-looping");
             let has_jobs = actions.iter().any(|action| matches!(action, Action::Run(_)));
             self.apply_actions(to, &mut actions);
             self.actions = actions;
