@@ -15,8 +15,9 @@ use corelog_wire::record_batch::{BatchBuilder, HEADER_LEN, NewRecord};
 use crate::corruption::Files;
 use crate::{disk, node};
 
-/// The CPU time of an iteration: 50 ms, times the slowdown by libFuzzer's instrumentation.
-const CPU_US_MAX: u64 = 4 * 50_000;
+/// The CPU time of an iteration: 50 ms, times the slowdown by libFuzzer's instrumentation of short loops. A batch with
+/// half a million headers takes 20 ms on a conditional topic in a release build, and about 200 ms when instrumented.
+const CPU_US_MAX: u64 = 10 * 50_000;
 /// The allocations of an iteration. Unlike the time, they are the same in every build and on every machine.
 const ALLOCATIONS_MAX: u64 = 200_000;
 const ALLOCATED_BYTES_MAX: u64 = 16 << 20;
