@@ -9,7 +9,7 @@ use super::checksum::crc_of;
 use super::varint::{varint_len, varlong_len, write_varint, write_varlong};
 use super::{
     ATTRIBUTES_AT, Attributes, BatchHeader, CRC_AT, HEADER_LEN, NO_LEADER_EPOCH, NO_PRODUCER_EPOCH, NO_PRODUCER_ID,
-    NO_SEQUENCE, NO_TIMESTAMP, TimestampType,
+    NO_SEQUENCE, NO_TIMESTAMP, Record, TimestampType,
 };
 use crate::compression::{Compression, compress};
 
@@ -146,42 +146,60 @@ impl BatchBuilder {
 
     /// Appends a record at the next offset.
     pub fn append(&mut self, record: &NewRecord<'_>) {
-        let next = self.last_offset_delta.checked_add(1).expect("a batch has at most 2^31 offsets");
-        self.append_at(next, record);
+        self.append_at(self.next_offset_delta(), record);
     }
 
     /// Appends a record at `offset_delta`, which must exceed the previous one. Allows the offset gaps that compaction
     /// creates.
     pub fn append_at(&mut self, offset_delta: i32, record: &NewRecord<'_>) {
+        self.append_fields(offset_delta, record.timestamp, record.key, record.value, record.headers.iter().copied());
+    }
+
+    /// Like [`Self::append_at`], for headers that are not in a slice. A slice takes 32 bytes for a header that a client
+    /// can send in two.
+    pub fn append_fields<'a>(
+        &mut self,
+        offset_delta: i32,
+        timestamp: i64,
+        key: Option<&[u8]>,
+        value: Option<&[u8]>,
+        headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)> + Clone,
+    ) {
         assert!(offset_delta > self.last_offset_delta, "offsets increase within a batch");
         if self.record_count == 0 {
-            self.base_timestamp = self.delete_horizon.unwrap_or(record.timestamp);
+            self.base_timestamp = self.delete_horizon.unwrap_or(timestamp);
         }
-        self.max_timestamp = self.max_timestamp.max(record.timestamp);
+        self.max_timestamp = self.max_timestamp.max(timestamp);
         self.last_offset_delta = offset_delta;
         self.record_count += 1;
-        let timestamp_delta = record.timestamp.wrapping_sub(self.base_timestamp);
-        let body_len = 1 // the attributes
-            + varlong_len(timestamp_delta)
-            + varint_len(offset_delta)
-            + nullable_len(record.key)
-            + nullable_len(record.value)
-            + varint_len(length(record.headers.len()))
-            + record.headers.iter().map(|(key, value)| nullable_len(Some(key)) + nullable_len(*value)).sum::<usize>();
+
+        let timestamp_delta = timestamp.wrapping_sub(self.base_timestamp);
+        let body_len = body_len(timestamp_delta, offset_delta, key, value, headers.clone());
         let out = &mut self.bytes;
         write_varint(length(body_len), out);
         let body_start = out.len();
         out.push(0);
         write_varlong(timestamp_delta, out);
         write_varint(offset_delta, out);
-        write_nullable(record.key, out);
-        write_nullable(record.value, out);
-        write_varint(length(record.headers.len()), out);
-        for (key, value) in record.headers {
+        write_nullable(key, out);
+        write_nullable(value, out);
+        write_varint(length(headers.clone().count()), out);
+        for (key, value) in headers {
             write_nullable(Some(key), out);
-            write_nullable(*value, out);
+            write_nullable(value, out);
         }
         assert_eq!(out.len() - body_start, body_len, "record length was miscalculated");
+    }
+
+    /// The offset delta that follows the last one.
+    pub fn next_offset_delta(&self) -> i32 {
+        self.last_offset_delta.checked_add(1).expect("a batch has at most 2^31 offsets")
+    }
+
+    /// The size in bytes of an uncompressed batch that holds only `record`.
+    pub fn size_with_only(record: &Record<'_>) -> usize {
+        let body_len = body_len(0, 0, record.key, record.value, record.headers);
+        HEADER_LEN + varint_len(length(body_len)) + body_len
     }
 
     /// Extends the batch's offset range past its last record, as compaction does.
@@ -237,6 +255,29 @@ impl BatchBuilder {
         let crc = crc_of(&batch[ATTRIBUTES_AT..]);
         batch[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
     }
+}
+
+/// The bytes of a record after its length.
+fn body_len<'a>(
+    timestamp_delta: i64,
+    offset_delta: i32,
+    key: Option<&[u8]>,
+    value: Option<&[u8]>,
+    headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
+) -> usize {
+    let (mut header_count, mut headers_len) = (0, 0);
+    for (key, value) in headers {
+        header_count += 1;
+        headers_len += nullable_len(Some(key)) + nullable_len(value);
+    }
+
+    1 // the attributes
+        + varlong_len(timestamp_delta)
+        + varint_len(offset_delta)
+        + nullable_len(key)
+        + nullable_len(value)
+        + varint_len(length(header_count))
+        + headers_len
 }
 
 fn length(length: usize) -> i32 {

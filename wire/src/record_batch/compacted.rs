@@ -7,7 +7,7 @@ use alloc::vec::Vec;
 
 use super::{
     ATTRIBUTES_AT, Attributes, BASE_TIMESTAMP_AT, BatchBuilder, CRC_AT, HEADER_LEN, LENGTH_AT, LENGTH_MIN,
-    MAX_TIMESTAMP_AT, NO_TIMESTAMP, NewRecord, RECORD_COUNT_AT, Record, RecordBatch, TimestampType,
+    MAX_TIMESTAMP_AT, NO_TIMESTAMP, RECORD_COUNT_AT, Record, RecordBatch, TimestampType,
 };
 
 /// Builds a batch from the records that compaction retains.
@@ -37,11 +37,9 @@ impl CompactedBatchBuilder {
 
     /// Retains a record. Records must be added in offset order.
     pub fn keep(&mut self, batch: &RecordBatch<'_>, record: &Record<'_>) {
-        let headers: Vec<_> = record.headers.collect();
         let delta =
             i32::try_from(record.offset - batch.base_offset()).expect("a record's offset is a delta of 32 bits");
-        let Record { timestamp, key, value, .. } = *record;
-        self.builder.append_at(delta, &NewRecord { timestamp, key, value, headers: &headers });
+        self.builder.append_fields(delta, record.timestamp, record.key, record.value, record.headers);
     }
 
     /// Returns the uncompressed batch. Panics if no record was retained.
@@ -72,6 +70,7 @@ pub fn without_records(batch: &RecordBatch<'_>) -> [u8; HEADER_LEN] {
 mod tests {
     use super::*;
     use crate::compression::Compression;
+    use crate::record_batch::NewRecord;
 
     const NOW: i64 = 1_700_000_000_000;
 

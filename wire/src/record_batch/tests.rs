@@ -79,6 +79,21 @@ fn builds_known_batch() {
 }
 
 #[test]
+fn predicts_the_size_of_a_batch_with_one_record() {
+    // The counts and lengths are on both sides of a longer varint.
+    for (header_count, value_len) in [(0, 0), (0, 57), (0, 58), (63, 63), (64, 64), (8_192, 8_192)] {
+        let headers = vec![(&b"h"[..], None); header_count];
+        let mut builder = BatchBuilder::new();
+        builder.append(&NewRecord { timestamp: 5, key: None, value: Some(&vec![0; value_len]), headers: &headers });
+        let bytes = builder.build();
+
+        let batch = parse(&bytes);
+        let record = batch.records(batch.payload()).next().unwrap().unwrap();
+        assert_eq!(BatchBuilder::size_with_only(&record), bytes.len());
+    }
+}
+
+#[test]
 fn span_needs_only_the_header() {
     let (batch, _) = RecordBatch::split_from(KNOWN).unwrap();
     let attributes = batch.attributes();

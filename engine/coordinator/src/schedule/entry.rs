@@ -4,7 +4,7 @@ use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 use corelog_wire::partitioner::murmur2;
-use corelog_wire::record_batch::{BatchBuilder, NewRecord, Record};
+use corelog_wire::record_batch::{BatchBuilder, Record};
 use corelog_wire::schedule::ScheduleHeaders;
 
 /// Estimated memory of an entry besides its bytes: the allocation and the nodes of the trees that refer to it.
@@ -90,11 +90,10 @@ impl Entry {
         let mut rest = &*self.fields;
         let key = read_field(&mut rest);
         let value = read_field(&mut rest);
-        let headers: Vec<_> = self.headers().collect();
-        builder.append(&NewRecord { timestamp, key, value, headers: &headers });
+        builder.append_fields(builder.next_offset_delta(), timestamp, key, value, self.headers());
     }
 
-    fn headers(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> {
+    fn headers(&self) -> impl Iterator<Item = (&[u8], Option<&[u8]>)> + Clone {
         // They follow the key and the value.
         let mut rest = &*self.fields;
         read_field(&mut rest);

@@ -17,7 +17,7 @@ use corelog_wire::ids::TopicId;
 use corelog_wire::partitioner::{PARTITIONER_CONFIG, Partitioner, partition_of};
 use corelog_wire::record_batch::conditional::EXPECTED_OFFSET_HEADER;
 use corelog_wire::record_batch::{
-    self, BatchBuilder, BatchRejection, Depth, HEADER_LEN, NewRecord, ProduceRules, Record, RecordBatch, RecordError,
+    self, BatchBuilder, BatchRejection, Depth, HEADER_LEN, ProduceRules, Record, RecordBatch, RecordError,
 };
 use corelog_wire::schedule::{BATCH_BYTES_MAX, BATCH_HEADERS_MAX, BATCH_RECORDS_MAX, Round, ScheduleHeaders};
 
@@ -214,11 +214,7 @@ fn check_record(
         )));
     }
     if may_be_too_large {
-        let headers: Vec<_> = record.headers.collect();
-        let mut builder = BatchBuilder::new();
-        builder.append(&NewRecord { timestamp: 0, key: record.key, value: record.value, headers: &headers });
-
-        let size = builder.uncompressed_size();
+        let size = BatchBuilder::size_with_only(record);
         let max = batch_bytes_max(config);
         if size > max {
             let message = format!(
