@@ -265,7 +265,8 @@ fn body_len<'a>(
     value: Option<&[u8]>,
     headers: impl Iterator<Item = (&'a [u8], Option<&'a [u8]>)>,
 ) -> usize {
-    let (mut header_count, mut headers_len) = (0, 0);
+    let mut header_count = 0;
+    let mut headers_len = 0;
     for (key, value) in headers {
         header_count += 1;
         headers_len += nullable_len(Some(key)) + nullable_len(value);
